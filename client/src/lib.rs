@@ -1,10 +1,12 @@
-//! The SDK for applications: from an intent and the party's own positions to exact outcomes and receipts.
+//! The SDK for applications. It builds transactions from a party's positions, signs and submits them, and returns their
+//! outcomes and receipts.
 //!
 //! ```text
 //! Wallet (own positions, claims) ─► TransactionBuilder ─► Prepared ─► sign, here or elsewhere
 //!     ─► SignedTransaction ─► Client::submit or Submitter (pipelined) ─► Outcome ─► Receipt, HeadTracker
 //! ```
-//! [`Account`] combines these for one key. A [`SwapOffer`] lets two parties sign one transaction. [`testkit`] runs a whole ledger in the process, for tests.
+//! [`Account`] combines the wallet, the transaction builder and signing for one key. A [`SwapOffer`] lets two parties
+//! sign one transaction. [`testkit`] runs an in-process ledger for tests.
 //!
 //! Invariants:
 //! 1. A retry sends the same body, so a transaction happens at most once, however often and by whomever it is sent.
@@ -12,7 +14,7 @@
 //! 3. No call to a node outlives its deadline.
 //! 4. A client uses one ledger, in one incarnation, whatever its endpoints lead to.
 //!
-//! Any node serves any call. A [`Submitter`] with little load moves to the leader, only to save a hop.
+//! Any node can serve any call. A lightly loaded [`Submitter`] switches to the leader, only to save a network hop.
 //!
 //! Deliberately absent: storage and Raft. Time comes from `tokio::time` and [`seams::Clock`], randomness from
 //! [`seams::Entropy`], and nodes are behind [`LedgerApi`], so the same client runs in the simulator.

@@ -60,7 +60,7 @@ pub use signing::signer_refusal;
 pub use swaps::SwapStep;
 pub use trade::Trade;
 
-/// The most lookups that one call has in flight: a page of proposals.
+/// The maximum number of concurrent lookups in one call, equal to the size of a page of proposals.
 const LOOKUPS_MAX: usize = 1_000;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -1,5 +1,5 @@
-//! A whole ledger in the process, for tests of applications and of this client. It uses the real rules, the real apply and
-//! the real proofs, but no disk, no network and no consensus.
+//! An in-process ledger for testing applications and this client. It uses the production rules, state transitions and
+//! proofs, but no disk, network or consensus.
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -13,9 +13,9 @@
 //! assert!(outcome.is_committed());
 //! # });
 //! ```
-//! Each [`LocalNode`] is a separate connection to the ledger that tests can disturb: it can lose responses, lose or delay
-//! requests, be overloaded, or stop. The ledger can be pruned, backed up and restored, and its log time follows a
-//! [`ManualClock`]. [`serve_grpc`] makes a node available to other processes.
+//! Each [`LocalNode`] is a separate connection to the ledger into which tests can inject faults: lost responses, lost
+//! or delayed requests, overload, or an outage. The ledger can be pruned, backed up and restored, and its log time
+//! follows a [`ManualClock`]. [`serve_grpc`] makes a node available to other processes.
 
 mod state;
 mod references;
@@ -64,7 +64,7 @@ impl Clock for ManualClock {
     }
 }
 
-/// A ledger in memory. Clones share it.
+/// An in-memory ledger for tests. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct LocalLedger {
     core: Arc<LocalLedgerInner>,
@@ -76,18 +76,19 @@ pub struct LocalBackup(Arc<LocalLedgerState>);
 
 #[derive(Debug)]
 struct LocalLedgerInner {
-    /// `None` while reads need no credentials.
+    /// The parties whose read credentials are refused, or `None` if reads need no credentials.
     blocked_readers: watch::Sender<Option<Vec<Party>>>,
     name: String,
     identity: LedgerIdentity,
     node_key: SigningKey,
     clock: Arc<ManualClock>,
     state: Mutex<LocalLedgerState>,
-    /// The newest batch. Watchers wait on it.
+    /// The number of the latest applied batch. Streams wait for it to change.
     applied: watch::Sender<u64>,
-    /// Changes with every restore, which breaks all streams.
+    /// Notified on every restore, which terminates all open streams.
     restored: watch::Sender<()>,
-    /// The clock that delays outcomes by a cost model, and when it started; `None` answers at once.
+    /// The clock that delays outcomes according to a cost model, and its start time. With `None`, outcomes are not
+    /// delayed.
     work: Option<(Mutex<WorkClock>, Instant)>,
 }
 
@@ -96,7 +97,8 @@ impl LocalLedgerInner {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When the outcomes of transactions that arrive now are due. Without a cost model, that is now.
+    /// Returns the time at which the outcomes of these transactions are due under the cost model, or the current time
+    /// if there is no cost model.
     fn due(&self, members: &[Bytes]) -> Instant {
         let now = Instant::now();
         let Some((clock, begun)) = &self.work else { return now };
@@ -113,8 +115,8 @@ impl LocalLedger {
         Self::with_work(name, None)
     }
 
-    /// An empty ledger whose outcomes take as long as a cost model says, measured by `tokio`'s clock. Must be called on a
-    /// runtime.
+    /// Creates an empty ledger that delays outcomes according to a cost model, using `tokio`'s clock. Must be called on
+    /// a Tokio runtime.
     #[must_use]
     pub fn with_costs(name: &str, model: CostModel) -> Self {
         Self::with_work(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
@@ -154,10 +156,10 @@ impl LocalLedger {
         Client::builder().clock(self.clock())
     }
 
-    /// A client with one node that is never disturbed.
+    /// Returns a client that is connected to one node without injected faults.
     ///
     /// # Panics
-    /// Never: a client with a node in the process can always be made.
+    /// Does not panic in practice, because connecting to an in-process node cannot fail.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client_builder().node(self.node()).connect().expect("there is a node")
@@ -181,23 +183,24 @@ impl LocalLedger {
         self.core.state().head().log_time
     }
 
-    /// How many transactions were ordered.
+    /// The number of transactions in the log.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.core.state().head().size.get()
     }
 
-    /// Forgets a transaction that expired by `expired_by`, as pruning does.
+    /// Simulates the pruning of one transaction that had expired by `expired_by`.
     pub fn forget(&self, transaction: &TransactionId, expired_by: LogTime) {
         self.core.state().forget(transaction, expired_by);
     }
 
-    /// Sets how long transactions may be valid, as a short period of history does.
+    /// Limits the validity period of transactions, as a real ledger with a short history retention does.
     pub fn limit_validity(&self, longest: std::time::Duration) {
         self.core.state().validity_ms_max = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
     }
 
-    /// Forgets all batches but the newest, with their outcomes, heads, proofs and references, as pruning does before protocol 7.
+    /// Prunes all batches but the newest, with their outcomes, heads, proofs and references, as a real ledger does
+    /// before protocol 7.
     pub fn prune_history(&self) {
         self.core.state().prune_history();
     }
@@ -243,7 +246,7 @@ impl LocalLedger {
         self.core.blocked_readers.send_replace(Some(blocked.to_vec()));
     }
 
-    /// Forgets the updates of batches before `batch`, as pruning does.
+    /// Prunes the updates of all batches before `batch`.
     pub fn prune_before(&self, batch: u64) {
         self.core.state().prune_before(batch);
     }

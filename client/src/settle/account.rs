@@ -40,14 +40,15 @@ pub(super) struct AccountState {
     pub(super) signer: Arc<CheckedSigner>,
     /// The party file or key file from which the account was opened.
     pub(super) file: OnceLock<PathBuf>,
-    /// Reads with this party's credential only.
+    /// A client that uses only this party's read credential.
     client: Client,
-    /// `None` once the connection is closed.
+    /// The contention strategy that funds the account's writes, or `None` once the connection is closed.
     strategy: Mutex<Option<Arc<Swapper>>>,
     pub(super) turns: Turns,
     pub(super) swaps: Mutex<OpenSwaps>,
     pub(super) opened_at: LogTime,
-    /// How many further new writes look up their reference first, because a recent write was a repeat.
+    /// The number of upcoming writes that look up their reference before submitting. It is raised when a write turns
+    /// out to repeat an earlier write, because more repeats are then likely.
     pub(super) expected_repeats: AtomicU32,
     pub(super) references: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
     pub(super) balances: SharedLookups<Option<AssetType>, Balances>,
@@ -68,12 +69,14 @@ impl Account {
 
     /// Returns a handle whose writes cannot commit at or after `time`, by the ledger's clock.
     ///
-    /// Store the time with the reference, and pass it in every repeat. Once it has passed, a repeat returns either the original
-    /// settlement or error 200, which proves that no attempt will ever commit. If the ledger has pruned references from the 30
-    /// days before `time`, the repeat fails with [`super::ErrorKind::Pruned`] instead of error 200.
+    /// Store `time` with the reference, and supply it whenever you repeat the call. After that time, a repeated call
+    /// returns either the original settlement or error 200, which proves that no attempt will ever commit. If the
+    /// ledger has pruned references from the 30 days before `time`, the call fails with [`super::ErrorKind::Pruned`]
+    /// instead of error 200.
     ///
-    /// The time must be at most 30 days ahead. **It must also be within the ledger's retention period for references**, or a
-    /// repeat before it can pay again. It limits when a proposal is made, not when it is accepted.
+    /// `time` must be at most 30 days ahead. **It must also be within the ledger's retention period for references**,
+    /// or a call repeated before `time` can pay again. For a proposal, the limit applies to making it, not to accepting
+    /// it.
     ///
     /// ```
     /// # client::example!(local, ledger, alice, bob, usd => {
@@ -146,7 +149,7 @@ impl Account {
 }
 
 impl AccountState {
-    /// Releases open offers, and lets the strategy's task end.
+    /// Releases the funds of open swap offers, and drops the strategy so that its task exits.
     pub(super) fn stop(&self) {
         *lock(&self.swaps) = OpenSwaps::default();
         *lock(&self.strategy) = None;

@@ -115,7 +115,8 @@ impl Asset {
         Amount { asset: self.clone(), units }
     }
 
-    /// The error for a request that pays this asset. A shortage is stated in decimals.
+    /// Converts the failure of a payment in this asset to an [`Error`]. Insufficient funds are reported as decimal
+    /// amounts.
     pub(super) fn explain(&self, fault: Unsettled) -> Error {
         let Unsettled::Shortage(shortage) = &fault else { return Error::unsettled(fault) };
         let (name, wanted, free, claimed, remedy) = match *shortage {
@@ -141,7 +142,7 @@ impl Asset {
 }
 
 impl Amount {
-    /// The asset that the amount counts.
+    /// The asset in which the amount is denominated.
     ///
     /// ```
     /// # client::example!(usd => {
@@ -180,7 +181,8 @@ impl Amount {
         }
     }
 
-    /// The payment of this amount. An amount that comes from a balance may not be payable.
+    /// Returns a leg that pays this amount. Fails if the amount is not positive or is too large, which is possible for
+    /// a balance.
     pub(super) fn leg(&self, payer: Party, receiver: Party) -> Result<Leg, Error> {
         match self.units {
             Units::Payable(quantity) if quantity.is_positive() => {

@@ -1,4 +1,5 @@
-//! Balances, now and at earlier positions. Nodes sum the outputs, and a past balance is the current one minus the changes since.
+//! Current and historical balances. Nodes sum the unspent outputs, and a historical balance is the current balance
+//! minus all later changes.
 
 use flaws::{Flaw, is_planted};
 use futures::future::try_join_all;
@@ -42,7 +43,8 @@ impl Account {
         ))
     }
 
-    /// All of the party's balances at one point in the log. They include any assets that others have sent unasked.
+    /// All of the party's balances at one point in the log, including those of unsolicited assets that other parties
+    /// have sent.
     ///
     /// ```
     /// # client::example!(alice => {
@@ -63,8 +65,9 @@ impl Account {
         self.ledger().read(self.timeout, read).await
     }
 
-    /// The party's balances at a retained position. A node reads all batches since then, so the timeout applies to each step. Funds
-    /// count as locked unless they had expired at the time of the position's batch.
+    /// The party's balances at `cursor`, which must be within the retained history. A node reads all later batches, so
+    /// the timeout applies to each step rather than to the whole call. Allocated funds count as locked unless they had
+    /// expired at the time of the cursor's batch.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -75,7 +78,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`super::Events::next`].
+    /// Fails for the same reasons as [`super::Events::next`].
     #[compiled_once]
     pub async fn balances_at(&self, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
         let (ledger, client) = (self.ledger(), self.client());
@@ -134,7 +137,7 @@ impl Balance {
         &self.locked
     }
 
-    /// The available and the locked amount together. This is what [`super::Event::changes`] add up to.
+    /// The sum of the available and locked amounts. The [`super::Event::changes`] of all events add up to this total.
     ///
     /// ```
     /// # client::example!(alice, usd => {
@@ -146,7 +149,8 @@ impl Balance {
         &self.total
     }
 
-    /// The position of the balance. The events after it are exactly those that the balance does not include.
+    /// The log position at which the balance was read. The events after this cursor are exactly those that the balance
+    /// does not include.
     ///
     /// ```
     /// # client::example!(alice, usd => {

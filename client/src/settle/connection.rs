@@ -24,11 +24,12 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer timeouts are shortened to ten years, so that deadlines cannot overflow.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// With less time left than this, a call reports why the cluster is unavailable instead of timing out in another attempt.
+/// The minimum time that must remain for another attempt. With less, a call reports why the cluster is unavailable
+/// instead of retrying and timing out.
 pub(super) const REATTEMPT_MIN: Duration = Duration::from_secs(2);
 /// How often slow writes check whether the ledger was restored.
 pub(super) const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Bounds the cache, because anyone can send a party new assets.
+/// The maximum size of the asset cache. A limit is needed because anyone can send a party new assets.
 const ASSETS_MAX: usize = 100_000;
 const STRATEGY: StrategyConfig = StrategyConfig::Shards { target: 4, batch: 200, linger: Duration::from_millis(10) };
 
@@ -42,13 +43,13 @@ pub(super) struct Connection {
     pub(super) submitter: Submitter,
     pub(super) strategy: StrategyConfig,
     pub(super) timeout: Duration,
-    /// Only assets with a description, which never changes.
+    /// A cache of assets. Only assets with a description are cached, because a description never changes.
     assets: Mutex<BTreeMap<AssetType, Asset>>,
     asset_lookups: SharedLookups<AssetType, Asset>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
-    /// Each write in flight holds a receiver.
+    /// Tracks the writes in flight. Each write holds a receiver, so `close` can wait until all receivers are dropped.
     pub(super) writes: watch::Sender<()>,
 }
 
@@ -219,7 +220,7 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// As [`LedgerBuilder::connect`].
+    /// Fails for the same reasons as [`LedgerBuilder::connect`].
     #[compiled_once]
     pub async fn in_memory() -> Result<Self, Error> {
         let local = LocalLedger::new("in-memory");
@@ -279,7 +280,7 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// If the text is not of that form, or the cluster is unavailable.
+    /// If `id` is not of the form `SYMBOL@ISSUER`, or the cluster is unavailable.
     #[compiled_once]
     pub async fn asset(&self, id: &str) -> Result<Asset, Error> {
         let unqualified = || Error::invalid("write an asset as SYMBOL@ISSUER, because issuers can share a symbol");
@@ -313,7 +314,8 @@ impl Ledger {
         &self.0.client
     }
 
-    /// Refuses new calls, ends event streams, and waits up to the timeout for writes in flight. Exiting without this is safe.
+    /// Closes the connection: refuses new calls, ends event streams, and waits up to the timeout for writes in flight.
+    /// It is safe to exit without closing.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -332,8 +334,9 @@ impl Ledger {
         if *self.0.is_closed.borrow() { Err(Error::closed()) } else { Ok(()) }
     }
 
-    /// The error, if the latest check found that the ledger was restored. Starts another check unless one is running.
-    /// Submissions keep looking for the old incarnation until their deadline, so only a read notices a restore in time.
+    /// Returns an error if the latest background check found that the ledger was restored, and starts another check
+    /// unless one is running. Submissions search for the old incarnation until their deadline, so only a read detects a
+    /// restore promptly.
     pub(super) fn detect_restore(&self) -> Option<Error> {
         let mut check = lock(&self.0.restore_check);
         if !std::mem::replace(&mut check.is_running, true) {
@@ -348,7 +351,8 @@ impl Ledger {
         check.finding.clone()
     }
 
-    /// Whether the ledger's clock has reached `time`. It stands still on an idle ledger, so this advances it if necessary.
+    /// Returns whether log time has reached `time`. Log time does not advance on an idle ledger, so this method
+    /// advances it if necessary.
     #[compiled_once]
     pub(super) async fn has_passed(&self, time: LogTime) -> Result<bool, Error> {
         let client = self.client();
@@ -359,7 +363,7 @@ impl Ledger {
             && (is_reached().await? || (client.reach_log_time(time, client.deadline()).await && is_reached().await?)))
     }
 
-    /// Runs an application's read.
+    /// Runs a read with retries, unless the connection is closed.
     pub(super) async fn read<T, F>(&self, limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,

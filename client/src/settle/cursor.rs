@@ -1,4 +1,5 @@
-//! Positions in the log that identify the history they belong to.
+//! Cursors: log positions that also identify the ledger's history, so that a restore or rollback is detected on
+//! resuming.
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
@@ -15,15 +16,17 @@ use seams::compiled_once;
 use super::{Error, ErrorKind, Ledger, log_time};
 use crate::connection::continuity::contains_log;
 
-/// Names the format: hexadecimal Borsh bytes of a [`Position`], then the start of their BLAKE3 hash.
+/// The text prefix of a cursor without a party. It is followed by the hexadecimal Borsh encoding of a [`Position`] and
+/// a truncated BLAKE3 checksum.
 const PREFIX: &str = "cursor1-";
-/// The same, with a [`PartyPrefix`] after the position.
+/// The text prefix of a cursor whose encoding has a [`PartyPrefix`] after the position.
 const PREFIX_WITH_PARTY: &str = "cursor2-";
 const CHECKSUM_BYTES: usize = 4;
 
-/// Orders the accounts that share an event. It is as long as a cursor's 256 characters allow.
+/// The first bytes of a party id, used to order the accounts that share an event. The length is the most that fits in a
+/// 256-character cursor.
 type PartyPrefix = [u8; 12];
-/// Orders the cursors and events of one history.
+/// The sort key of a cursor or event within one ledger history: batch, event and party.
 pub(super) type Rank = (u64, (Sequence, u16), PartyPrefix);
 
 /// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the ledger's
@@ -46,9 +49,10 @@ pub(super) struct Position {
     /// The size and root of the log after the batch.
     size: Sequence,
     log_root: Hash,
-    /// The transaction and number of the last event read, if the batch has further events.
+    /// The log position and event number of the last event read, or `None` if the batch has no further events.
     pub(super) within: Option<(Sequence, u16)>,
-    /// The last account for which that event was read, if it concerns further accounts of the stream.
+    /// The last party for which the latest event was delivered, if that event also concerns further accounts of the
+    /// stream.
     #[borsh(skip)]
     party: Option<PartyPrefix>,
 }
@@ -66,7 +70,8 @@ impl Cursor {
         )
     }
 
-    /// The position in the same batch after an event, for one party and those before it, or else for all.
+    /// Returns the cursor just after `event` in the same batch. With a `party`, the event counts as read only for that
+    /// party and those that sort before it. Otherwise it counts as read for all parties.
     pub(super) fn after(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
         let party = party.and_then(|party| party.as_bytes().first_chunk().copied());
         Self(Position { within: Some((event.sequence, event.number)), party, ..self.0 })
@@ -129,7 +134,7 @@ impl Ledger {
                 "the time is in the future: check its time zone, or use `cursor` for the present",
             ));
         }
-        // until the ledger's clock has passed the time, further settlements can get it
+        // further settlements can receive this timestamp until log time has advanced beyond it
         if found.newest.log_time <= time && time < now {
             if !self.has_passed(time.plus_millis(1)).await? {
                 let message =

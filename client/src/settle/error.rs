@@ -1,4 +1,4 @@
-//! The one error type, and how the failures of lower layers map to it.
+//! The error type of the settlement API, and conversions from the errors of lower layers.
 
 use std::fmt::{self, Display};
 
@@ -28,7 +28,7 @@ struct Details {
     message: String,
     reference: Option<String>,
     original: Option<Settlement>,
-    /// Whether the call should make another attempt by itself.
+    /// Whether the SDK should retry the call automatically.
     is_transient: bool,
 }
 
@@ -150,7 +150,7 @@ impl Error {
         Self(Box::new(Details { kind, code, message, reference: None, original: None, is_transient: false }))
     }
 
-    /// An error with a code and name from the error reference.
+    /// Creates an error whose message starts with a documented error code and name.
     pub(super) fn coded(kind: ErrorKind, (code, name): (u16, &str), message: impl Display) -> Self {
         Self::new(kind, code, format_args!("{code} {name}: {message}"))
     }
@@ -196,7 +196,7 @@ impl Error {
                  that policy: open it with `account_from_file`, or with `account_with_keys` and the current keys";
             return Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, message);
         }
-        // a resolved group shows only its last member, and another attempt shows the cause
+        // resolving an atomic group reports only its last transaction, so retry to learn the actual cause
         let is_outdated = matches!(
             rejection,
             Rejection::Expired { .. } | Rejection::HeadUnknown { .. } | Rejection::GroupMemberRejected { .. }
@@ -236,7 +236,8 @@ impl Error {
         Self::new(kind, fault.code(), fault)
     }
 
-    /// The error of a write that could not establish whether an earlier call has committed.
+    /// Converts `Unavailable` to `OutcomeUnknown`, for a write that could not check whether an earlier call has
+    /// committed.
     pub(super) fn unchecked(self) -> Self {
         if self.kind() == ErrorKind::Unavailable { Self::unknown(self) } else { self }
     }
@@ -292,7 +293,7 @@ impl Display for Error {
     }
 }
 
-// `main` prints a returned error in this form.
+// A `main` function prints its error with `Debug`, so this format includes the readable message.
 impl fmt::Debug for Error {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:?}({self})", self.kind())

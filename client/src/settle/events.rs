@@ -19,7 +19,7 @@ use super::settlement::{assets_of, inherit};
 use super::{Account, Amount, Asset, Cursor, Error, Kind, LOOKUPS_MAX, Ledger, Settlement};
 use crate::Client;
 
-/// The most accounts in one stream: as many read credentials as a node accepts.
+/// The maximum number of accounts in one event stream, equal to the number of read credentials that a node accepts.
 const ACCOUNTS_MAX: usize = 16_384;
 
 /// A stream of the events of one or more accounts. It reads ahead by a bounded amount, and reconnects by itself.
@@ -28,13 +28,14 @@ pub struct Events {
     accounts: Vec<Account>,
     timeout: Duration,
     has_end: bool,
-    /// Owns the read in progress, so that cancelling [`Self::next`] loses nothing. The mutex only makes the type `Sync`.
+    /// The stream of event pages. It owns the read in progress, so cancelling [`Self::next`] loses nothing. The mutex
+    /// exists only to make the type `Sync`.
     pages: Mutex<BoxStream<'static, Result<Page, Error>>>,
     buffered: Page,
     cursor: Option<Cursor>,
 }
 
-/// Consecutive positions, each with its event unless it only reports progress.
+/// Consecutive cursors, each with its event. A cursor without an event only reports progress.
 type Page = VecDeque<(Cursor, Option<Event>)>;
 
 /// A change in the state of a settlement, as one account sees it.
@@ -50,7 +51,7 @@ impl Account {
     /// Streams the settlements that involve this party, after a cursor or from the start of the log. To process each event
     /// exactly once, store its cursor in the same database transaction as its effects.
     ///
-    /// Every change of the party's holdings has an event, also if another tool made it without a reference.
+    /// Every change to the party's holdings has an event, even if another tool made the change without a reference.
     ///
     /// An event ends your proposal if it has the proposal's reference, or is `Settled` with its [terms](Settlement::terms).
     /// Confirm any other event for those terms with [`Self::lookup`]: the proposal's transaction may have been pruned, or the
@@ -70,8 +71,9 @@ impl Account {
 }
 
 impl Ledger {
-    /// As [`Account::events`], for up to 16,384 accounts of this connection. A settlement between two of them has an event for each.
-    /// Resume a cursor with the same accounts. For an added account, start from its [balances at the cursor](Account::balances_at).
+    /// Streams the events of up to 16,384 accounts of this connection, like [`Account::events`]. A settlement between
+    /// two of the accounts has an event for each. Resume from a cursor only with the same accounts. For an added
+    /// account, start from its [balances at the cursor](Account::balances_at).
     ///
     /// ```
     /// # client::example!(ledger, alice, bob => {
@@ -117,8 +119,8 @@ impl Events {
         Self::new(self.ledger, self.accounts, self.timeout, self.cursor, Some(end))
     }
 
-    /// Waits for the next event. Returns `None` at the [end](Self::until), or without one, after [`Ledger::close`].
-    /// Cancelling the call loses no event.
+    /// Waits for the next event. Returns `None` at the cursor set with [`Self::until`] or, if the stream has no end,
+    /// after [`Ledger::close`]. Cancelling the call loses no event.
     ///
     /// ```
     /// # client::example!(ledger, alice => {
@@ -185,7 +187,7 @@ impl Events {
         );
         feed.until = until;
         let pages = stream::unfold(feed, |mut feed| {
-            // in its own task, a read neither times out nor blocks others while the caller is not polling
+            // spawn the read, so that it neither times out nor blocks other reads while the caller is not polling
             let (read, page) = async move { Some((next_page(&mut feed).await.transpose()?, feed)) }.remote_handle();
             drop(seams::tasks::spawn(read));
             page
@@ -215,8 +217,8 @@ impl Event {
         self.party
     }
 
-    /// What the event adds to the account's [total](super::Balance::total) of each asset: negative for a debit, and never zero.
-    /// Locking and unlocking funds changes no total.
+    /// The change in the account's [total](super::Balance::total) of each affected asset. An amount is negative for a
+    /// debit, and never zero. Locking and unlocking funds changes no total.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -311,7 +313,8 @@ fn events_of(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, As
     events
 }
 
-/// The transaction that ends a proposal does not repeat the proposer's reference, so this fetches it from the proposal.
+/// Adds a proposal's legs and references to each event that ends a proposal. They must be fetched, because the ending
+/// transaction does not repeat the proposer's reference.
 async fn add_proposals(client: &Client, batches: &mut [BatchChanges]) -> Result<(), Problem> {
     let size = batches.last().map(|batch| batch.head.size).unwrap_or_default();
     let is_incomplete = |event: &SettlementEvent| {
@@ -350,7 +353,8 @@ async fn add_proposals(client: &Client, batches: &mut [BatchChanges]) -> Result<
     Ok(())
 }
 
-/// Those of the transactions that are not pruned. Each is read with the credential of one of its parties.
+/// Fetches the bodies of the given transactions, omitting pruned transactions. Each is read with the read credential of
+/// the party that it maps to.
 async fn bodies(
     client: &Client,
     ids: BTreeMap<TransactionId, Party>,

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Cursor, Error, ErrorKind, Ledger};
 
-/// The most batches that are buffered, and that share the lookups for their events.
+/// The maximum number of buffered batches. The events of these batches share their asset and proposal lookups.
 const BATCHES_MAX: usize = 64;
 
 type Batches = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
@@ -22,9 +22,9 @@ pub(super) struct Feed {
     parties: Vec<Party>,
     pub(super) timeout: Duration,
     pub(super) until: Option<Cursor>,
-    /// The end of the batches returned so far.
+    /// The position after the last batch returned.
     pub(super) cursor: Option<Cursor>,
-    /// Present only if it continues at the cursor.
+    /// The open subscription, which continues at `cursor`. `None` if the feed must subscribe before the next read.
     batches: Option<Batches>,
 }
 
@@ -39,7 +39,7 @@ impl Feed {
         let (ledger, limit) = (&self.ledger, self.timeout);
         let is_complete = self.cursor.as_ref().map_or(until.batch() == 0, |cursor| cursor.rank() >= until.rank());
         if self.batches.is_none() {
-            // ranks are comparable only within one history
+            // sort keys are comparable only within one ledger history
             ledger.retry(limit, || ledger.check_cursor(&until)).await?;
             if let (Some(cursor), true) = (&self.cursor, is_complete) {
                 ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
@@ -59,7 +59,7 @@ impl Feed {
         timeout(limit, self.receive()).await.map_err(silent)?.map(Some)
     }
 
-    /// Returns to an earlier position.
+    /// Resets the feed to an earlier cursor, and drops its subscription.
     pub(super) fn rewind(&mut self, cursor: Option<Cursor>) {
         (self.cursor, self.batches) = (cursor, None);
     }
@@ -92,7 +92,7 @@ impl Feed {
         }
     }
 
-    /// Removes what is before the cursor or after the end.
+    /// Removes the batch's events that are at or before `cursor`, or after `until`.
     fn trim(&self, mut batch: BatchChanges) -> BatchChanges {
         let (end, after, until) = (
             self.ledger.cursor_at(&batch.head),

@@ -13,9 +13,9 @@ use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
 use crate::{ReferenceForms, allocations_to_settle};
 
 impl Account {
-    /// Locks funds that only `to` can [capture](Self::capture). They return after `expires_in`, or through [`Self::withdraw`] or
-    /// [`Self::reject`]. **The payer can withdraw until the capture**, so a hold does not guarantee payment. A repeat returns the hold's
-    /// current state.
+    /// Locks funds that only `to` can [capture](Self::capture). The funds are released after `expires_in`, or by
+    /// [`Self::withdraw`] or [`Self::reject`]. **The payer can withdraw until the capture**, so a hold does not
+    /// guarantee payment. Repeating the call returns the hold's current state.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -25,7 +25,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::pay`].
+    /// Fails for the same reasons as [`Self::pay`].
     #[compiled_once]
     pub async fn hold(
         &self,
@@ -56,7 +56,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::accept`]. Code 432 means that the proposal is not a hold for this party.
+    /// Code 432 if the proposal is not a hold for this party, or any error of [`Self::accept`].
     #[compiled_once]
     pub async fn capture(
         &self,

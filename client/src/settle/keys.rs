@@ -18,7 +18,7 @@ use crate::connection::party_file::{KeySource, PartyFile, PartyFileFault, Unfini
 use crate::connection::policy::retired_keys;
 use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, Signer, sign_policy_change};
 
-/// How often [`Account::wait_for_recovery`] reads the policy: the shortest recovery delay.
+/// How often [`Account::wait_for_recovery`] polls the policy. The interval equals the shortest allowed recovery delay.
 const RECOVERY_POLL: Duration = Duration::from_secs(1);
 
 /// A committed key rotation.
@@ -27,10 +27,10 @@ const RECOVERY_POLL: Duration = Duration::from_secs(1);
 pub struct Rotation {
     /// The party's current policy.
     pub status: PolicyStatus,
-    /// All of the party's changes. Keep a copy: an operator needs it if a restore loses a change.
+    /// All of the party's policy changes. Store a copy, because an operator needs it if a restore loses a change.
     pub changes: Vec<SignedPolicyChange>,
-    /// Set if the founding key was replaced and is still among the account's keys. A desk needs this secret in the party's
-    /// file, so store it before you destroy the founding key.
+    /// The party's marker secret, present if the founding key was replaced and is still among the account's keys. A
+    /// desk needs this secret in the party file, so store it before you destroy the founding key.
     pub marker_secret: Option<[u8; 32]>,
 }
 
@@ -47,7 +47,7 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// Code 126 if the policy names none of the keys. Otherwise as [`Self::account`].
+    /// Code 126 if the policy names none of the keys, or any error of [`Self::account`].
     #[compiled_once]
     pub async fn account_with_keys(&self, party: Party, keys: Vec<Arc<dyn KeySigner>>) -> Result<Account, Error> {
         let current = policy_of(&self.policy(party).await?).keys();
@@ -84,7 +84,7 @@ impl Ledger {
                 self.account_with_keys(signer.party(), signer.key_signers()).await?
             }
             None => {
-                // a policy may keep the founding key
+                // the party may have a signing policy that still includes the founding key
                 let key = Key::load(&path)?;
                 self.account_with_keys(key.party(), vec![Arc::new(key)]).await?
             }
@@ -123,7 +123,8 @@ impl Ledger {
     /// ```
     ///
     /// # Errors
-    /// Code 320 if the change lacks a signature or does not apply. After [`ErrorKind::OutcomeUnknown`], keep all keys and repeat.
+    /// Code 320 if the change is missing a signature or does not apply. After [`ErrorKind::OutcomeUnknown`], retain all
+    /// keys and repeat the call.
     #[compiled_once]
     pub async fn change_policy(&self, change: &SignedPolicyChange) -> Result<PolicyStatus, Error> {
         self.expect_open()?;
@@ -148,7 +149,7 @@ impl Ledger {
     pub async fn complete_recovery(&self, party: Party) -> Result<PolicyStatus, Error> {
         let change = match self.policy(party).await?.complete_recovery() {
             Ok(change) => change,
-            // only a completion has no signatures
+            // the only policy change without signatures is the completion of a recovery
             Err(refusal) => self
                 .client()
                 .policy_changes(&party)
@@ -187,8 +188,9 @@ impl Account {
         self.finish_rotation(change, marker_secret, new).await
     }
 
-    /// As [`Self::rotate_key`], for an account from [`Ledger::account_from_file`]. The party file gets the new key and the marker
-    /// secret before the change is submitted, so the same path opens the account after a crash. No key is deleted.
+    /// Rotates a key like [`Self::rotate_key`], for an account opened with [`Ledger::account_from_file`]. The new key
+    /// and the marker secret are written to the party file before the change is submitted, so the same path opens the
+    /// account after a crash. No key is deleted.
     ///
     /// ```
     /// # client::example!(ledger => {
@@ -258,7 +260,7 @@ impl Account {
         let advice =
             "the account has no key that can sign this change: open it with `account_with_keys` and current keys";
         let mut result = if keys.is_empty() { Err(Error::invalid(advice)) } else { Ok(()) };
-        // a signature that cannot count must not cost a login
+        // skip keys whose signatures cannot count towards the change, because signing may require an HSM login
         let (current, new) = (policy_of(&status), change.change.action.policy().cloned());
         let recovers = |key: &PublicKey| current.recovery.as_ref().is_some_and(|it| it.quorum.keys.contains(key));
         let administers = |key: &PublicKey| new.iter().chain([&current]).any(|it| it.admin.keys.contains(key));
@@ -286,7 +288,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Ledger::policy`].
+    /// Fails for the same reasons as [`Ledger::policy`].
     #[compiled_once]
     pub async fn wait_for_recovery(&self) -> Result<RecoveryStatus, Error> {
         loop {
@@ -344,7 +346,8 @@ impl Account {
         Ok(self.state.signer.call(sign_policy_change(change, key)).await?)
     }
 
-    /// The signed change, unless the rotation has already committed, and the marker secret.
+    /// Returns the signed policy change that replaces `old` with `new`, or `None` if the rotation has already
+    /// committed. Also returns the marker secret if `old` is the founding key and is available.
     async fn prepare_rotation(
         &self,
         old: PublicKey,
@@ -378,7 +381,7 @@ impl Account {
         }
     }
 
-    /// Whether any of the party's policies has named the key.
+    /// Returns whether `key` is the founding key or appears in any past or current policy of the party.
     async fn has_had_key(&self, key: PublicKey) -> Result<bool, Error> {
         let records = self.client().policy_records(&self.party()).await?;
         Ok(key == self.party().into() || records.iter().any(|record| record.state.policy.keys().contains(&key)))
@@ -401,7 +404,7 @@ impl Account {
     }
 }
 
-/// The policy, or its equivalent for a party that has none.
+/// Returns the party's signing policy or, if it has none, the equivalent policy with only the founding key.
 fn policy_of(status: &PolicyStatus) -> Policy {
     status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
 }
@@ -427,7 +430,7 @@ fn unknown_change(cause: impl fmt::Display) -> Error {
     Error::of(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
 }
 
-/// Edits the party file that belongs to a path, and creates it if necessary.
+/// Locks, edits and saves the party file for `path`, creating the file if necessary.
 async fn edit_file(path: PathBuf, edit: impl FnOnce(&mut PartyFile) + Send + 'static) -> Result<(), Error> {
     blocking(move || {
         let target = PartyFile::locate(&path)?.unwrap_or_else(|| PartyFile::beside(&path));
@@ -466,7 +469,7 @@ impl From<PartyFileFault> for Error {
     }
 }
 
-// Omits the marker secret.
+// Implemented by hand so that the marker secret is never printed.
 impl fmt::Debug for Rotation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Rotation").field("status", &self.status).finish_non_exhaustive()

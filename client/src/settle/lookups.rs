@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::{Error, lock};
 
-/// The reads of one kind that are in flight. Further calls wait, and share the next read.
+/// The maximum number of concurrent reads of one kind. Further calls wait, and share the next read.
 const IN_FLIGHT_MAX: usize = 4;
 
 type UnsentRead<K, V> = (BTreeSet<K>, Results<K, V>);
@@ -31,7 +31,8 @@ impl<K, V> Default for SharedLookups<K, V> {
 }
 
 impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> SharedLookups<K, V> {
-    /// `read` returns the values of the keys that it is given, in their order.
+    /// Looks up `key` as part of a shared read. `read` must return one value for each key that it is given, in the same
+    /// order.
     pub(super) async fn get<F>(&self, key: K, read: impl FnOnce(Vec<K>) -> F + Send + 'static) -> Result<V, Error>
     where
         F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
@@ -39,7 +40,7 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
         Ok(self.get_all([key.clone()], read).await?[&key].clone())
     }
 
-    /// The result also contains the keys of other calls.
+    /// Adds `keys` to the next shared read. The resulting map also contains the keys that concurrent calls requested.
     pub(super) fn get_all<F>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -53,10 +54,10 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
         next.take_if(|(_, results)| results.peek().is_some());
         let (wanted, results) = next.get_or_insert_with(|| {
             let queue = Arc::clone(&self.0);
-            // in its own task, so that no call depends on another one being polled
+            // spawn the read, so that no call depends on another call being polled
             let task = seams::tasks::spawn(async move {
                 let _permit = queue.in_flight.acquire().await;
-                // lets the calls that became ready together join
+                // yield, so that other calls that are ready to run can join this read
                 tokio::task::yield_now().await;
                 let keys: Vec<K> = lock(&queue.next).take().into_iter().flat_map(|(keys, _)| keys).collect();
                 let values = read(keys.clone()).await?;

@@ -32,8 +32,8 @@ impl Account {
         let payment = Payment { kind: EventKind::Paid, leg: amount.leg(self.party(), to)?, amount };
         let (call, named) = (self.call(reference)?, |error: Error| error.with_reference(reference));
         let (mut turn, mut failure) = (call.take_turn(), None);
-        // A task per payment would cost as much CPU time as the strategy itself. The strategy completes an attempt without
-        // the caller, so only a failure needs a task.
+        // Spawning a task per payment would cost as much CPU time as the strategy itself. The strategy completes an
+        // attempt even if the caller stops polling, so a task is spawned only after a failure.
         if !call.must_read_first().map_err(named)? && !turn.0.must_wait() {
             let pending = call.enqueue(payment.request(), Some(Box::new(turn))).map_err(named)?;
             match self.wait_for(pending, call.deadline).await.map_err(named)? {
@@ -44,8 +44,8 @@ impl Account {
         Box::pin(call.spawn(payment, turn, failure)).await.map_err(named)
     }
 
-    /// Makes up to 64 payments, in any assets, of which either all or none happen. A repeat may list them in any order.
-    /// Each receiver can see all of them, even on a private ledger.
+    /// Makes up to 64 payments atomically, in any assets. A repeated call may list the payments in any order. Each
+    /// receiver can see all of the payments, even on a private ledger.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -161,14 +161,15 @@ impl Write for Payment {
     }
 }
 
-/// Several payments, as the legs of terms.
+/// The write behind `pay_many`: several payments that settle atomically as the legs of one set of terms.
 struct Payments {
     legs: Vec<Leg>,
     assets: BTreeMap<AssetType, Asset>,
 }
 
 impl Payments {
-    /// A shortage does not name its asset, but the amount usually does.
+    /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
+    /// required amount if that is unambiguous.
     fn explain(&self, terms: &Terms, fault: Unsettled) -> Error {
         if let Unsettled::Shortage(Shortage::Insufficient { wanted, .. } | Shortage::Locked { wanted, .. }) = fault {
             let mut needs = needs_of(terms, &Vec::from_iter((0..).take(self.legs.len()))).unwrap_or_default();
@@ -202,7 +203,8 @@ impl Write for Payments {
 impl Write for AssetDescription {
     type Output = Asset;
 
-    // once references are pruned, the ledger commits a second description but keeps the first
+    // once references are pruned, the ledger commits a second description but ignores it, so check for the first
+    // beforehand
     fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
         true
     }

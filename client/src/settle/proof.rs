@@ -85,7 +85,7 @@ impl Account {
         self.proof_from(reference, self.party()).await
     }
 
-    /// As [`Self::proof`], by a counterparty's reference.
+    /// Exports a proof like [`Self::proof`], but finds the settlement by the reference of the counterparty `payer`.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -95,7 +95,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::proof`]. Code 306 also if the settlement does not involve this party.
+    /// Code 306 if the settlement does not involve this party, or any error of [`Self::proof`].
     #[compiled_once]
     pub async fn proof_from(&self, reference: &str, payer: Party) -> Result<String, Error> {
         let unused = || {

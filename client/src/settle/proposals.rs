@@ -30,7 +30,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::pay`].
+    /// Fails for the same reasons as [`Self::pay`].
     #[compiled_once]
     pub async fn propose(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
         let (legs, amounts) =
@@ -85,13 +85,13 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::reject`].
+    /// Fails for the same reasons as [`Self::reject`].
     #[compiled_once]
     pub async fn withdraw(&self, reference: &str) -> Result<Settlement, Error> {
         self.write(reference, Cancel { proposer: self.party() }).await
     }
 
-    /// The terms that a proposer's reference names. An unused reference may be a terms id.
+    /// Resolves a proposer's reference to a terms id. If the reference is unused, it is parsed as a terms id instead.
     async fn terms_named(&self, proposer: Party, name: &ReferenceForms) -> Result<Option<TermsId>, Error> {
         Ok(match self.status(proposer, name).await?.found {
             Some((event, _)) => event.terms.filter(|_| event.parties().any(|party| party == self.party())),
@@ -99,7 +99,8 @@ impl Account {
         })
     }
 
-    /// The proposal with this name, if funds are locked to it. `expected` are its probable terms, which are read at the same time.
+    /// Fetches the proposal that `name` identifies, and fails unless funds are still allocated to it. `expected_terms`
+    /// is the likely terms id, whose proposal is prefetched while the name is resolved.
     pub(super) async fn funded_proposal(
         &self,
         proposer: Party,
@@ -142,15 +143,15 @@ fn ended(how: &str) -> Error {
     Error::coded(ErrorKind::Rejected, (422, "ProposalEnded"), message)
 }
 
-/// Reports rejection 204, `AllocationExpired`, as the end of the proposal.
+/// Maps rejection 204, `AllocationExpired`, to error 422, `ProposalEnded`. Other errors are unchanged.
 pub(super) fn unless_expired(error: Error) -> Error {
     if error.code() == 204 { ended("has expired") } else { error }
 }
 
-/// Locks the caller's leg, which is the first.
+/// The write that creates a proposal or hold. It allocates funds to the first leg, which the caller pays.
 pub(super) struct Propose {
     pub(super) legs: Vec<Leg>,
-    /// The amounts of the legs that are transfers.
+    /// The amount of each leg, excluding the marker leg of a hold.
     pub(super) amounts: Vec<Amount>,
     pub(super) expires_in: Duration,
 }
@@ -210,7 +211,8 @@ impl Write for Accept {
 }
 
 impl Call {
-    /// As [`Self::original`], for a write that settles the proposal with this name.
+    /// Returns the original settlement of a repeated acceptance, like [`Self::original_settlement`], and also checks
+    /// that it settled the proposal that `proposer_reference` identifies.
     pub(super) async fn acceptance(
         &self,
         proposer: Party,
@@ -221,7 +223,8 @@ impl Call {
         if status.found.is_none() {
             return Ok(None);
         }
-        // Two proposals can have equal amounts. The proposer's reference is older, so it is pruned first.
+        // Compare the terms too, because two proposals can have equal amounts. The proposer's reference is older than
+        // the caller's, so it may already be pruned.
         let named = self.account.terms_named(proposer, theirs).await?;
         let is_named = |event: &SettlementEvent| match named {
             _ if event.terms == theirs.plain().as_str().parse().ok() => true,
@@ -249,7 +252,7 @@ impl Write for Cancel {
         let Proposal { terms, allocations } = account.funded_proposal(self.proposer, &call.forms, None).await?;
         let is_own =
             |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
-        // anyone can lock further funds to the terms, and only a rejection returns those
+        // any party can allocate further funds to the terms, and only a rejection refunds other parties' allocations
         let withdraws = self.proposer == party && allocations.iter().all(is_own);
         let mut rest = allocations.as_slice();
         while !rest.is_empty() {

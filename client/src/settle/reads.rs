@@ -18,7 +18,7 @@ use super::write::parse_reference;
 use super::{Account, Error, LOOKUPS_MAX, Settlement, State, Transfer, lock};
 use crate::{Client, ReferenceForms, idempotency};
 
-/// The pauses between polls, which grow from about one commit's latency.
+/// Returns a generator of polling intervals, which grow exponentially from about one commit's latency to 500 ms.
 pub(super) fn poll_intervals() -> impl FnMut() -> Duration {
     let mut pause = Duration::from_millis(2);
     move || {
@@ -46,8 +46,9 @@ impl Account {
         self.ledger().read(self.timeout, || self.find(&forms)).await
     }
 
-    /// As [`Self::lookup`], by a counterparty's reference. Returns `None` unless the settlement involves this party. The payer
-    /// chooses what a reference names, so check the state and the transfers.
+    /// Looks up a settlement like [`Self::lookup`], but by the reference of the counterparty `payer`. Returns `None`
+    /// unless the settlement involves this party. The payer chooses which settlement gets a reference, so check the
+    /// state and the transfers.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -57,7 +58,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::lookup`].
+    /// Fails for the same reasons as [`Self::lookup`].
     #[compiled_once]
     pub async fn lookup_from(&self, reference: &str, payer: Party) -> Result<Option<Settlement>, Error> {
         let forms = parse_reference(reference)?;
@@ -131,7 +132,8 @@ impl Account {
     }
 
     async fn find_ended(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
-        // both before the read, so that the read shows anything that has committed instead
+        // check for failure and expiry before the lookup, so that the lookup sees any settlement that committed before
+        // them
         let failure = lock(&self.state.swaps).failure(forms.plain());
         let passed = self.passed_limit().await?;
         match (self.find(forms).await?, passed, failure) {
@@ -175,7 +177,8 @@ impl Account {
         Ok(Some(found))
     }
 
-    /// The state of terms that a transaction has ended, without their transfers.
+    /// Returns the final state of terms that a transaction has settled or refunded, or `None` if there is no such
+    /// transaction. The result has no transfers.
     pub(super) async fn end_of(&self, terms: TermsId, status: TermsStatus) -> Result<Option<Settlement>, Error> {
         let (state, transaction) = match status {
             TermsStatus::Settled(transaction) => (State::Settled, transaction),
@@ -217,7 +220,7 @@ impl Account {
             let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
             let describe = |mut open: Proposal| async move {
                 let terms = open.terms.id();
-                // funds that were locked twice remain after the settlement
+                // skip settled terms, which are still listed if a leg was funded twice
                 if client.query_terms(&terms, consistency).await?.settled_by.is_some() {
                     return Ok(None);
                 }
@@ -264,7 +267,7 @@ fn expiry(proposal: &Proposal) -> Option<LogTime> {
     proposal.allocations.iter().filter_map(expiry).max()
 }
 
-/// A transaction's content, unless it is pruned.
+/// Fetches a transaction's body. Returns `None` if the body was pruned.
 pub(super) async fn body_of(
     client: &Client,
     id: TransactionId,

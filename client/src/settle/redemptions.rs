@@ -1,5 +1,5 @@
-//! Redemptions. A reference can only label a payment, so the issuer pays itself and destroys that payment, in one atomic group.
-//! The wallet writes them in the same way.
+//! Redemptions. A reference can label only a payment, so the issuer pays itself and then destroys the paid output, in
+//! one atomic group. The command-line wallet redeems in the same way.
 
 use ledger::{EventKind, Leg, TransactionId};
 use proto::convert::Consistency;
@@ -35,7 +35,8 @@ impl Account {
         self.write(reference, Redemption { leg, asset: amount.asset().clone() }).await
     }
 
-    /// The kind of an issuer's payment to itself, which only the transaction shows.
+    /// Determines whether an issuer's payment to itself is a redemption. Only the transaction body shows this, so a
+    /// pruned transaction yields [`Kind::Other`].
     pub(super) async fn kind_of_own_payment(&self, transaction: TransactionId) -> Result<Kind, Error> {
         Ok(match body_of(self.client(), transaction, Consistency::Linearizable).await? {
             Some(body) if body.atomic.is_some() => Kind::Redemption,

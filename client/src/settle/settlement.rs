@@ -27,7 +27,7 @@ pub struct Settlement {
     pub(super) is_repeat: bool,
 }
 
-/// What a settlement does.
+/// The type of a settlement, such as a payment or a trade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {
@@ -68,7 +68,7 @@ pub struct Transfer {
 }
 
 impl Settlement {
-    /// What the settlement does.
+    /// The type of the settlement, such as a payment or a trade.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -81,8 +81,9 @@ impl Settlement {
         self.kind
     }
 
-    /// When the [transaction](Self::transaction) committed, by the ledger's clock. Events and new writes always have a time. It is
-    /// unknown for a listed proposal without a reference, and can be for the pruned end of a proposal.
+    /// When the [transaction](Self::transaction) committed, by the ledger's clock. Events and new writes always have a
+    /// time. The time is `None` for a listed proposal without a reference, and may be `None` if the transaction that
+    /// ended a proposal was pruned.
     ///
     /// ```
     /// # client::example!(ledger, alice, bob, usd => {
@@ -157,7 +158,8 @@ impl Settlement {
         &self.transfers
     }
 
-    /// The known references, each with the party that chose it. The result of a write or lookup may lack the counterparty's.
+    /// The known references, each with the party that chose it. The result of a write or lookup may omit the
+    /// counterparty's reference.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -195,9 +197,9 @@ impl Settlement {
         self.expires_at.filter(|_| self.state == State::Proposed).map(system_time)
     }
 
-    /// Whether a write found that its work was already done. Use this only for diagnostics: after a crash, every result that
-    /// your application sees may be a repeat. If one process makes an offer and another completes it, the first
-    /// process's `complete` returns the same settlement without this mark.
+    /// Whether the write found that an earlier call had already made this settlement. Use this only for diagnostics:
+    /// after a crash, every result that your application sees may be a repeat. If one process makes an offer and
+    /// another completes it, the first process's `complete` returns the same settlement with this flag unset.
     ///
     /// ```
     /// # client::example!(alice, bob, usd => {
@@ -230,12 +232,14 @@ impl Settlement {
         }
     }
 
-    /// Transfers alone do not distinguish an issue from a payment.
+    /// Sets the kind to [`Kind::Issue`] if the event is an issue. The transfers alone do not distinguish an issue from
+    /// a payment.
     pub(super) fn caused_by(self, event: EventKind) -> Self {
         if event == EventKind::Issued { Self { kind: Kind::Issue, ..self } } else { self }
     }
 
-    /// Whether an issuer pays itself, as it does to give a redemption a reference.
+    /// Returns whether this is an issuer's payment to itself, which is how a redemption with a reference appears on the
+    /// ledger.
     pub(super) fn may_be_redemption(&self) -> bool {
         let is_own = |it: &Transfer| it.payer == it.receiver && it.payer == it.amount.asset().id().issuer;
         self.kind == Kind::Payment && self.transfers.iter().all(is_own)
@@ -278,7 +282,7 @@ pub(super) fn system_time(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time.unix_millis())
 }
 
-/// The assets of the transfers that these legs stand for.
+/// Returns the asset of each leg, excluding the marker leg of a hold.
 pub(super) fn assets_of(legs: &[Leg]) -> impl Iterator<Item = AssetType> {
     without_marker(legs).iter().map(|leg| leg.asset)
 }

@@ -1,4 +1,4 @@
-//! Limits the time that an account's signer may take, and tells its failures from those of the cluster.
+//! Applies a timeout to an account's signer, and tags the signer's errors to distinguish them from cluster errors.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
@@ -38,12 +38,13 @@ pub(super) fn has_refused(problem: &Problem) -> bool {
 #[derive(Debug)]
 pub(super) struct CheckedSigner {
     party: Party,
-    /// A rotation replaces it.
+    /// The underlying signer, which is replaced during key rotation.
     signer: Mutex<Arc<dyn Signer>>,
     timeout: Duration,
 }
 
-/// Whether the problem is a signer's. Calls do not retry those, so that a signer is not asked again and again.
+/// Returns whether `problem` reports a failure of the signer. Such failures are not retried, to avoid sending the
+/// signer repeated requests.
 pub(super) fn has_failed(problem: &Problem) -> bool {
     problem.resource.as_ref().is_some_and(|(kind, _)| kind == RESOURCE)
 }
@@ -57,7 +58,7 @@ impl CheckedSigner {
         Arc::<Self>::clone(self)
     }
 
-    /// From now on, signs under the party's policy with the existing keys and this one.
+    /// Adds `key` to the signer, which then signs under the party's signing policy with the new and the existing keys.
     pub(super) fn add_key(self: &Arc<Self>, client: &Client, key: Arc<dyn KeySigner>) {
         let mut signer = lock(&self.signer);
         *signer = Arc::new(PolicySigner::new(client, self.party, [vec![key], signer.key_signers()].concat()));

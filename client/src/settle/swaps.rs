@@ -33,7 +33,8 @@ pub enum SwapStep {
 #[derive(Default)]
 pub(super) struct OpenSwaps {
     offers: BTreeMap<SettlementReference, OpenOffer>,
-    /// A counterparty may renew its offer while an earlier countersignature is still valid.
+    /// The swaps that this account has countersigned. A reference can have several, because a counterparty may renew
+    /// its offer while an earlier countersignature is still valid.
     countersigned: BTreeMap<SettlementReference, BTreeMap<TransactionId, Countersigned>>,
 }
 
@@ -53,7 +54,7 @@ impl OpenSwaps {
         self.countersigned.get(reference).is_some_and(|all| all.values().all(is_other))
     }
 
-    /// Why the swap failed, if all of this account's countersignatures with the reference are void.
+    /// Returns the swap's error if every transaction that this account countersigned with `reference` has failed.
     pub(super) fn failure(&self, reference: &SettlementReference) -> Option<Error> {
         let failures = self.countersigned.get(reference)?.values().map(|signed| signed.failure.clone());
         failures.collect::<Option<Vec<_>>>()?.into_iter().max_by_key(Error::is_outcome_unknown)
@@ -73,7 +74,7 @@ impl Account {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::pay`].
+    /// Fails for the same reasons as [`Self::pay`].
     #[compiled_once]
     pub async fn offer(&self, reference: &str, trade: &Trade) -> Result<SwapStep, Error> {
         self.write(reference, Offer(trade.side_of(self.party(), reference)?)).await
@@ -155,7 +156,8 @@ impl Side {
     }
 }
 
-/// A transaction with both parties' inputs cannot be rebuilt without a new exchange of messages.
+/// Converts a retryable rejection to error 442, `OfferExpired`. A swap has inputs from both parties, so it cannot be
+/// rebuilt without a new offer and acceptance.
 fn needs_new_offer(error: Error) -> Error {
     if error.kind() != ErrorKind::Rejected || !error.is_transient() {
         return error;
@@ -215,8 +217,9 @@ struct Countersign(Side, SwapOffer);
 impl Write for Countersign {
     type Output = SwapStep;
 
-    /// The counterparty has just found the swap unsettled, and the ledger refuses a used reference. So a read is needed only to
-    /// recognise a repeat of this account's call, or of a call before a restart.
+    /// A lookup is needed only if the call may repeat an earlier call of this account, possibly from before a restart.
+    /// Otherwise the counterparty has just checked that the swap is unsettled, and the ledger rejects a used reference
+    /// anyway.
     fn reads_first(&self, call: &Call, is_known: bool) -> bool {
         let validity = self.0.trade.expires_in.unwrap_or(SwapOptions::default().validity);
         is_known || self.1.valid_until() <= call.account.state.opened_at.plus_millis(millis(validity))
@@ -315,8 +318,9 @@ impl Complete {
 impl Write for Complete {
     type Output = Settlement;
 
-    /// The ledger answers the same transaction with its first outcome, which would not show as a repeat. An offer that is still open
-    /// has not been submitted by this process.
+    /// Requires a lookup unless the offer is still open, which means that this process has not submitted it. The ledger
+    /// responds to a resubmitted transaction with its original outcome, so submitting would not reveal that the call is
+    /// a repeat.
     fn reads_first(&self, call: &Call, _is_known: bool) -> bool {
         let is_accepted = |open: &OpenOffer| open.offer().valid_until() == self.1.body().valid_until;
         !lock(&call.account.state.swaps).offers.get(call.forms.plain()).is_some_and(is_accepted)

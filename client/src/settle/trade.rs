@@ -71,7 +71,7 @@ impl Trade {
     }
 }
 
-/// A validated trade.
+/// One party's side of a trade, validated and converted to legs.
 pub(super) struct Side {
     pub(super) trade: Trade,
     /// The caller's leg, then the counterparty's.

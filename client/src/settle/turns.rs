@@ -11,13 +11,15 @@ use tokio::sync::oneshot;
 
 use super::lock;
 
-/// At least this many recent references are remembered: those of an offer's validity at the peak rate.
+/// The minimum number of recent references that are tracked: enough for one offer's validity period at the peak write
+/// rate.
 const RECENT_MIN: usize = 100_000;
 
 #[derive(Clone, Default)]
 pub(super) struct Turns(Arc<Mutex<References>>);
 
-/// The keys are hashes, because a collision only delays a write.
+/// The write queues and recently used references of an account. References are stored as hashes, because a collision
+/// only delays a write.
 #[derive(Default)]
 struct References {
     /// The waiting writes of each reference that has a write in flight.
@@ -28,7 +30,7 @@ struct References {
 
 type Waiting = VecDeque<oneshot::Sender<()>>;
 
-/// A place in a reference's queue. Dropping it lets the next write start.
+/// A write's slot in the queue of its reference. Dropping the slot lets the next write start.
 pub(super) struct Turn {
     turns: Turns,
     key: u64,
@@ -77,7 +79,7 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let queues = &mut lock(&self.turns.0).queues;
-        // under the lock, so that the turn cannot arrive between this check and dropping the receiver
+        // hold the lock, so that the start signal cannot arrive between this check and dropping the receiver
         if self.start.take().is_some_and(|mut start| start.try_recv().is_err()) {
             return;
         }

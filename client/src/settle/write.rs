@@ -32,7 +32,8 @@ use crate::{Outcome, Prepared, Rebuilds, ReferenceForms, TransactionBuilder};
 /// reference can have been pruned.
 const NOT_AFTER_LEAD_MS_MAX: u64 = 30 * 86_400_000;
 
-/// Repeats come in runs, so after one, writes look up their references first until this many have turned out to be new.
+/// After a repeated write, the account looks up references before submitting until this many writes have turned out to
+/// be new. Repeated writes tend to arrive in bursts.
 const EXPECTED_REPEATS: u32 = 8;
 
 /// A committed transaction.
@@ -49,22 +50,23 @@ impl From<strategy::Settled> for Committed {
     }
 }
 
-/// One kind of write.
+/// An idempotent operation on the ledger, such as a payment or a proposal, which `Call::run` retries.
 pub(super) trait Write: Send + Sync + 'static {
     type Output: Send;
 
-    /// Whether an attempt could hide a repeat. `is_known` tells whether the account has recently been called with the reference.
+    /// Returns whether to look up the write before the first attempt, because the attempt might not reveal that the
+    /// call is a repeat. The flag says whether the account has recently been called with the same reference.
     fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
         false
     }
 
     fn attempt(&self, call: &Call) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
-    /// The result, if the ledger shows that the write is done.
+    /// Looks up the write on the ledger, and returns its result if it has already been made.
     fn find(&self, call: &Call) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
 }
 
-/// One call of a write.
+/// The context of one write call: its account, reference and deadline.
 pub(super) struct Call {
     pub(super) account: Account,
     pub(super) forms: ReferenceForms,
@@ -88,7 +90,7 @@ impl Account {
         Ok(Call { account: self.clone(), forms: parse_reference(reference)?, deadline: Instant::now() + self.timeout })
     }
 
-    /// Waits for work that continues by itself, until the deadline or until the ledger turns out to be restored.
+    /// Waits for background work. Fails at the deadline, or as soon as a restore of the ledger is detected.
     pub(super) async fn wait_for<F: Future + Unpin>(&self, mut work: F, deadline: Instant) -> Result<F::Output, Error> {
         loop {
             match timeout_at(deadline.min(Instant::now() + RESTORE_CHECK_INTERVAL), &mut work).await {
@@ -108,7 +110,7 @@ impl Account {
         Ok(self.ledger().has_passed(time).await?.then_some(time))
     }
 
-    /// The error for a write that a read did not find after its `not_after` had passed.
+    /// Returns the error for a write that is still not on the ledger after its `not_after` time.
     #[compiled_once]
     pub(super) async fn overdue(&self, not_after: LogTime) -> Error {
         match self.client().forgotten_references(Consistency::Linearizable).await.map(|status| status.forgotten) {
@@ -130,7 +132,8 @@ impl Account {
 }
 
 impl Call {
-    /// Joins the reference's queue. The receiver makes [`super::Ledger::close`] wait for the write.
+    /// Joins the queue of writes with this reference. The returned watch receiver makes [`super::Ledger::close`] wait
+    /// for the write.
     pub(super) fn take_turn(&self) -> (Turn, watch::Receiver<()>) {
         (self.account.state.turns.join(self.forms.plain()), self.account.ledger().0.writes.subscribe())
     }
@@ -149,7 +152,8 @@ impl Call {
         )
     }
 
-    /// Runs the loop in its own task. `failure` is the result of an attempt that the caller has already made.
+    /// Runs the write's retry loop in a new task, and waits for the result. `failure` is the error of an attempt that
+    /// the caller has already made, if any.
     pub(super) async fn spawn<W: Write>(
         self,
         write: W,
@@ -203,7 +207,7 @@ impl Call {
         }
     }
 
-    /// Reads whether the write is done. Fails if it never can be.
+    /// Looks up whether the write is already on the ledger, with retries. Fails if the write can never commit.
     async fn check<W: Write>(&self, write: &W) -> Result<Option<W::Output>, Error> {
         let account = &self.account;
         let read = || async {
@@ -229,7 +233,8 @@ impl Call {
         Ok(status)
     }
 
-    /// The settlement that has the reference, or a conflict if its event is not the same write.
+    /// Returns the settlement that already has the reference, marked as a repeat. Fails with a reference conflict if
+    /// `is_same_write` is false for its event.
     pub(super) async fn original(
         &self,
         status: ReferenceStatus,
@@ -242,7 +247,7 @@ impl Call {
         }
     }
 
-    /// The result of this call's own transaction.
+    /// Builds the [`Settlement`] for a transaction that this call committed.
     pub(super) fn settlement(
         &self,
         Committed { transaction, batch, time }: Committed,
@@ -252,7 +257,7 @@ impl Call {
         Settlement { batch: Some(batch), time, references, ..Settlement::new(State::Settled, transaction, transfers) }
     }
 
-    /// Has the strategy fund and submit a request that pays `asset`.
+    /// Funds and submits a request that pays `asset`, using the account's contention strategy.
     pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<Committed, Error> {
         self.enqueue(request, None)?.await.map(Committed::from).map_err(|fault| asset.explain(fault))
     }
@@ -300,7 +305,7 @@ impl Call {
     }
 
     pub(super) fn committed(&self, outcome: Outcome) -> Result<Committed, Error> {
-        // the call's deadline limits the attempts
+        // a fresh rebuild counter is enough, because the call's deadline limits the attempts
         let is_outdated = Rebuilds::default().should_rebuild(self.account.client(), &outcome);
         match outcome {
             Outcome::Committed { record, batch } => {

@@ -23,7 +23,7 @@ type Messages<T> = BoxStream<'static, Result<T, Status>>;
 ///
 /// # Errors
 /// If the server fails.
-// generic, so that only programs that call it compile the server
+// generic, so that the server is compiled only into binaries that call this function
 pub async fn serve_grpc<N: LedgerApi>(node: Arc<N>, listener: TcpListener) -> io::Result<()> {
     let service = Arc::new(NodeService(node));
     Server::builder()
@@ -37,7 +37,8 @@ pub async fn serve_grpc<N: LedgerApi>(node: Arc<N>, listener: TcpListener) -> io
 struct NodeService<N>(Arc<N>);
 
 impl<N: LedgerApi> NodeService<N> {
-    /// The node, which refuses the request if it names another ledger or incarnation.
+    /// Returns the node that serves `request`. That node refuses the request if its metadata names another ledger or
+    /// incarnation.
     fn node_for<T>(&self, request: &Request<T>) -> Result<Arc<dyn LedgerApi>, Problem> {
         let addressed = Addressee::named_in(request.metadata())?.and_then(|ledger| self.0.addressed(ledger));
         Ok(addressed.unwrap_or_else(|| Arc::<N>::clone(&self.0)))
@@ -48,7 +49,8 @@ fn messages<T: 'static>(stream: BoxStream<'static, Result<T, Problem>>) -> Messa
     stream.map_err(Status::from).boxed()
 }
 
-/// Forwards calls. The functions are written as `async_trait` would expand them, because it does not look into macros.
+/// Generates gRPC handlers that forward to the node. They are written in the form that `async_trait` generates, because
+/// that attribute does not expand nested macros.
 macro_rules! forward {
     ($($name:ident($request:ident) -> $response:ty $(, $convert:ident)?;)+) => {$(
         fn $name<'a, 'b>(&'a self, request: Request<wire::$request>) -> BoxFuture<'b, Result<Response<$response>, Status>>

@@ -1,4 +1,4 @@
-//! A node of a [`super::LocalLedger`] that tests can disturb.
+//! A node of a [`super::LocalLedger`], with fault injection for tests.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -30,21 +30,21 @@ use crate::transaction::outputs::sum_outputs;
 
 /// How many messages a pipeline queues in each direction.
 const PIPELINE_MESSAGES: usize = 4;
-/// The most outputs in a page.
+/// The maximum number of outputs in a page of holdings.
 const PAGE_OUTPUTS_MAX: usize = 1_000;
-/// The most proposals in a page: few, so that tests also get a second page.
+/// The maximum number of proposals in a page. The limit is small so that tests exercise pagination.
 const PAGE_PROPOSALS_MAX: usize = 3;
-/// The most policy changes in a page, few for the same reason.
+/// The maximum number of policy changes in a page. The limit is small so that tests exercise pagination.
 const PAGE_CHANGES_MAX: usize = 3;
 
-/// A failure that a submission meets. Each happens once.
+/// A fault to inject into one submission. See [`LocalNode::plan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mishap {
-    /// The submission is executed, but the connection is lost before the answer.
+    /// The submission is executed, but the connection is lost before the response arrives.
     LoseAnswer,
     /// The connection is lost before the submission is executed.
     LoseRequest,
-    /// The submission is not executed, and an answer never comes.
+    /// The submission is not executed, and the node never responds.
     Hang,
     /// The node refuses the submission.
     Refuse(Problem),
@@ -57,7 +57,7 @@ pub struct LocalNode {
     submissions: Arc<Submissions>,
     /// Whether the node is running. Streams end when it stops.
     up: watch::Sender<bool>,
-    /// The ledger that calls are meant for.
+    /// The ledger and incarnation that the client expects. Calls are refused if the node serves a different one.
     addressee: Option<Addressee>,
 }
 
@@ -72,7 +72,7 @@ impl LocalNode {
         Self { core, submissions: Arc::new(submissions), up: watch::Sender::new(true), addressee: None }
     }
 
-    /// Plans failures for the next submissions, one each.
+    /// Schedules faults for the next submissions, one fault per submission.
     pub fn plan(&self, mishaps: impl IntoIterator<Item = Mishap>) {
         self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).extend(mishaps);
     }
@@ -94,7 +94,8 @@ impl LocalNode {
         self.submissions.held.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
     }
 
-    /// Waits until at least this many submissions are held. Those that queue behind a held one in its pipeline do not count.
+    /// Waits until at least `count` submissions are held. Submissions that queue behind a held submission in the same
+    /// pipeline do not count.
     pub async fn wait_until_held(&self, count: usize) {
         let mut held = self.submissions.held.subscribe();
         // cannot fail, because the node owns the sender
@@ -125,7 +126,7 @@ impl LocalNode {
         self.up.send_replace(true);
     }
 
-    /// Answers a call from the ledger's state, if the node is running.
+    /// Responds to a call by running `handler` on the ledger, or fails if the node is unavailable.
     fn answer<T: Send + 'static>(
         &self,
         answer: impl FnOnce(&LocalLedgerInner) -> Result<T, Problem>,
@@ -154,12 +155,12 @@ impl LocalNode {
     }
 }
 
-/// Executes submissions, with the planned failures.
+/// Executes a node's submissions, and injects the planned faults.
 #[derive(Debug)]
 struct Submissions {
     core: Arc<LocalLedgerInner>,
     mishaps: Mutex<VecDeque<Mishap>>,
-    /// `None` while submissions are executed without delay.
+    /// The submissions that are held back, or `None` while submissions are executed immediately.
     held: watch::Sender<Option<Vec<HeldSubmission>>>,
     pipeline_messages: AtomicUsize,
 }
@@ -175,7 +176,7 @@ fn connection_reset() -> Problem {
 }
 
 impl Submissions {
-    /// Executes the submissions once the outcomes of all of them are due.
+    /// Waits for the cost model's delay, if there is one, and then executes all submissions in the request.
     async fn execute(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
         let due = request.submissions.iter().map(|submission| self.core.due(&submission.transactions)).max();
         if self.core.work.is_some() {
@@ -184,8 +185,8 @@ impl Submissions {
         self.execute_now(request).await
     }
 
-    /// Serves a pipeline until it closes or breaks. Without a cost model, requests are executed one after another. With one,
-    /// each submission is executed when it is due, independently of the others.
+    /// Serves a pipeline until it closes or fails. Without a cost model, requests are executed sequentially. With a
+    /// cost model, each submission is executed independently after its simulated delay.
     async fn serve(
         &self,
         requests: &mut mpsc::Receiver<wire::SubmitRequest>,
@@ -256,14 +257,15 @@ impl Submissions {
         let now = LogTime::from_unix_millis(self.core.clock.unix_millis());
         let mut state = self.core.state();
         let answers = state.submit(members, now);
-        // under the lock, so that concurrent submissions cannot move the number back
+        // publish under the state lock, so that concurrent submissions cannot decrease the batch number
         self.core.applied.send_replace(state.head().batch);
         Ok(answers)
     }
 }
 
 impl LocalLedgerInner {
-    /// Checks that the state is recent enough. There is only one copy of it, so only a size that is not reached yet is stale.
+    /// Checks that the state satisfies the requested consistency. There are no replicas, so a read is stale only if it
+    /// requires a log size that has not been reached.
     fn expect_fresh(&self, wire: Option<&wire::Consistency>) -> Result<(), Problem> {
         match Consistency::of(wire)? {
             Consistency::AtLeast(size) if size > self.state().head().size => {
@@ -647,13 +649,13 @@ fn check_credentials(core: &LocalLedgerInner, passes: &[Bytes]) -> Result<(), Pr
     Ok(())
 }
 
-/// A limit of 0 asks for the largest page.
+/// Returns the page size for a requested `limit`, capped at `size_max`. A limit of 0 selects the maximum.
 fn page_size(limit: u32, size_max: usize) -> usize {
     usize::try_from(limit).ok().filter(|limit| (1..size_max).contains(limit)).unwrap_or(size_max)
 }
 
-/// One message for each batch from `from_batch` on, until the node stops. `render` gets the parties, the batch and whether it is the
-/// newest, and may leave it out.
+/// Streams one message per batch, starting at `from_batch`, until the node stops. `render` receives the state, the
+/// parties, the batch number and whether the batch is the newest, and returns `None` to skip the batch.
 fn watch<T: Send + 'static>(
     node: &LocalNode,
     from_batch: u64,

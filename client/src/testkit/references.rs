@@ -34,7 +34,8 @@ impl LocalLedgerState {
         status
     }
 
-    /// The event that ended a proposal, unless it is open.
+    /// Returns the event that settled or refunded a proposal, or `None` if the proposal is still open or the event was
+    /// pruned.
     fn end_of(&self, terms: TermsId) -> Option<(SettlementEvent, Head)> {
         if let Some(transaction) = self.settled.get(&terms) {
             return self.retained_event(transaction, |it| it.kind == EventKind::Settled && it.terms == Some(terms));

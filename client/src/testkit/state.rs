@@ -47,12 +47,12 @@ pub(super) struct LocalLedgerState {
     /// The transaction that settled each of the terms.
     pub(super) settled: BTreeMap<TermsId, TransactionId>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
-    /// The first description of each asset, with its place.
+    /// The first description of each asset, with its log position.
     descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
-    /// The place of the first output of each asset.
+    /// The log position of the first output of each asset.
     first_uses: BTreeMap<AssetType, Sequence>,
     pub(super) validity_ms_max: u64,
-    /// Each transaction's place in the order, and the batch that contains it.
+    /// Each transaction's log position, and the batch that contains it.
     places: BTreeMap<TransactionId, (Sequence, u64)>,
     bodies: BTreeMap<TransactionId, Bytes>,
     roots: BTreeMap<Sequence, Hash>,
@@ -62,7 +62,7 @@ pub(super) struct LocalLedgerState {
     tiles: Tiles,
     updates: BTreeMap<u64, StoredUpdate>,
     pruned_before: u64,
-    /// No proof begins with a shorter log.
+    /// The smallest non-zero log size from which consistency proofs are still available after pruning.
     pub(super) proved_from: Sequence,
     pub(super) incarnation: Option<[u8; 16]>,
     forgotten_until: LogTime,
@@ -77,11 +77,12 @@ pub(super) struct LocalLedgerState {
 #[derive(Debug, Clone)]
 struct StoredUpdate {
     update: Update,
-    /// Consumed allocations, with the parties that their terms name. Those parties see them, too.
+    /// For each consumed allocation, the parties to its terms. Their updates include the allocation although they may
+    /// not hold it.
     revealed: BTreeMap<OutputId, BTreeSet<Party>>,
 }
 
-/// The complete tiles of the log.
+/// The complete tiles of the log's Merkle tree.
 #[derive(Debug, Clone, Default)]
 struct Tiles(BTreeMap<TileId, Vec<u8>>);
 
@@ -191,7 +192,7 @@ impl LocalLedgerState {
         self.forgotten_until
     }
 
-    /// Forgets a transaction that expired by `expired_by`, as pruning does.
+    /// Simulates the pruning of one transaction that had expired by `expired_by`.
     pub(super) fn forget(&mut self, transaction: &TransactionId, expired_by: LogTime) {
         self.places.remove(transaction);
         self.forgotten_until = self.forgotten_until.max(expired_by);
@@ -250,7 +251,8 @@ impl LocalLedgerState {
         Some(update)
     }
 
-    /// The stated events of a batch that concern `parties`; `None` if the batch does not exist yet.
+    /// Returns the events of a batch that concern `parties` and have terms or a reference, or `None` if the batch does
+    /// not exist yet.
     pub(super) fn events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
         let BatchChanges { head, events } = self.changes(batch, parties, with_unattributed)?;
         let stated = events.into_iter().map(|it| it.event).filter(|it| it.terms.is_some() || !it.references.is_empty());
@@ -291,7 +293,7 @@ impl LocalLedgerState {
         received.map(|received| record.events(&received)).unwrap_or_default()
     }
 
-    /// Orders one submission as a batch of its own, and returns one answer per member.
+    /// Validates one submission and sequences it as its own batch. Returns one decision per transaction.
     pub(super) fn submit(&mut self, members: &[Bytes], now: LogTime) -> Vec<Answer> {
         let mut received = Vec::new();
         for bytes in members {
@@ -333,7 +335,8 @@ impl LocalLedgerState {
         received.iter().zip(results).enumerate().map(decide).collect()
     }
 
-    /// Applies the members, and returns their results and the policies' refusals.
+    /// Applies a submission's transactions. Returns their results, and any refusals by signing policies, keyed by
+    /// transaction index.
     fn sequence(&mut self, members: &[Bytes], now: LogTime) -> (Vec<MemberResult>, BTreeMap<usize, PolicyRefusal>) {
         let head = self.head();
         let mut bundle = BundleBuilder::new();

@@ -23,13 +23,13 @@ use file::BookSource;
 
 /// Names of parties and assets. A party may have several names.
 ///
-/// Names that people cannot tell apart are one name, and letter case does not matter. A BIC of 8 characters is the same name as
-/// that of its head office, which ends with `XXX`.
+/// Names are compared ignoring case and visually indistinguishable differences. An 8-character BIC is the same name as
+/// its 11-character head office form, which ends with `XXX`.
 #[derive(Debug, Clone, Default)]
 pub struct AddressBook {
-    /// Names and their parties, by the names' keys.
+    /// Each name and its party, indexed by the name's comparison key.
     parties: BTreeMap<String, (String, Party)>,
-    /// The first name of each party.
+    /// The display name of each party, which is the first name that it was given.
     names: BTreeMap<Party, String>,
     issuers: BTreeMap<Symbol, Party>,
     source: BookSource,
@@ -46,7 +46,7 @@ impl Eq for AddressBook {}
 /// Why a name cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
-    /// The text cannot be a name.
+    /// The text is not a valid name.
     #[error("{} is not a valid name: {}", quoted_text(.0), name_rule(.0))]
     Syntax(String),
     /// The book has no such name.
@@ -55,13 +55,13 @@ pub enum NameFault {
         quoted_text(.0)
     )]
     Unknown(String),
-    /// The book does not say whose symbol it is.
+    /// The symbol was given without an issuer, and the address book has no default issuer for it.
     #[error(
         "{0} is ambiguous, because any party can issue that symbol: write {0}@ISSUER, or add the asset to the \
          address book"
     )]
     NoIssuer(Symbol),
-    /// The name or symbol stands for something else.
+    /// The name or symbol already refers to another party or asset.
     #[error("{0} already refers to {1}")]
     Taken(String, String),
     /// A key, an address or a symbol is mistyped.
@@ -78,10 +78,10 @@ pub struct AddressBookFault {
 }
 
 impl AddressBook {
-    /// The usual name of its file.
+    /// The default file name of an address book.
     pub const FILE: &str = "address-book.toml";
 
-    /// Reads a book. Without the file, it is empty.
+    /// Loads an address book from a file. Returns an empty book if the file does not exist.
     ///
     /// # Errors
     /// If the file cannot be read, or an entry is invalid.
@@ -89,10 +89,11 @@ impl AddressBook {
         Self::default().extended_by(path)
     }
 
-    /// Adds the entries of a file, if it exists. They may use the names that this book has.
+    /// Adds the entries of the file at `path`, if it exists. The entries may refer to names that are already in this
+    /// book.
     ///
     /// # Errors
-    /// As [`Self::load`], or if an entry contradicts this book.
+    /// If the file cannot be read, or an entry is invalid or conflicts with this book.
     pub fn extended_by(self, path: &Path) -> Result<Self, AddressBookFault> {
         let fault = |reason: String| AddressBookFault { path: path.to_owned(), reason };
         let text = match seams::files::read_text(path) {
@@ -104,11 +105,11 @@ impl AddressBook {
         Ok(book)
     }
 
-    /// Writes the book to a file, which keeps its comments, order, line ends, links and permissions. If the book was read from
-    /// this file, what others have changed in it since is kept too.
+    /// Writes the book to a file, preserving the file's comments, entry order, line endings, links and permissions. If
+    /// the book was loaded from the same file, changes that others have made since then are preserved too.
     ///
     /// # Errors
-    /// If it cannot be written, or somebody has meanwhile given a new name another meaning.
+    /// If the file cannot be written, or a newly added name was concurrently given a different value in the file.
     pub fn save(&self, path: &Path) -> Result<(), AddressBookFault> {
         let is_source = self.source.path == path;
         let edit = |old: &[u8]| {
@@ -122,34 +123,35 @@ impl AddressBook {
             .map_err(|fault| AddressBookFault { path: path.to_owned(), reason: fault.to_string() })
     }
 
-    /// The form in which a name is kept. One that has only letters, digits, `.`, `-` and `_` of ASCII, and begins with a letter, is
-    /// kept in lower case.
+    /// Validates a name and returns its stored form. A name is converted to lower case if it begins with a letter and
+    /// contains only ASCII letters, digits, `.`, `-` and `_`.
     ///
     /// # Errors
-    /// If the text cannot be a name.
+    /// If the text is not a valid name.
     pub fn valid_name(text: &str) -> Result<String, NameFault> {
         name::kept(text).ok_or_else(|| NameFault::Syntax(text.chars().take(160).collect()))
     }
 
-    /// What all spellings of a name have in common, other than the two forms of a BIC. It is for comparing, and is never shown.
+    /// Returns the comparison key of a name. All spellings of a name have the same key, except for the two forms of a
+    /// BIC. The key is not meant for display.
     ///
     /// # Errors
-    /// If the text cannot be a name.
+    /// If the text is not a valid name.
     pub fn name_key(text: &str) -> Result<String, NameFault> {
         Self::valid_name(text).map(|name| name::key(&name))
     }
 
-    /// Whether two texts are one name.
+    /// Returns whether two strings are valid spellings of the same name.
     #[must_use]
     pub fn is_same_name(one: &str, other: &str) -> bool {
         let (Ok(one), Ok(other)) = (Self::name_key(one), Self::name_key(other)) else { return false };
         one == other || name::other_bic(&one) == Some(other)
     }
 
-    /// Gives a party a name. A name never changes its meaning by this call, because payments would go elsewhere.
+    /// Adds a name for a party. An existing name is never reassigned, because that would redirect payments.
     ///
     /// # Errors
-    /// If the text cannot be a name, or names another party.
+    /// If the name is invalid, or already refers to another party.
     pub fn name_party(&mut self, name: &str, party: Party) -> Result<(), NameFault> {
         match self.entry(name) {
             Some((_, known)) if known == party => Ok(()),
@@ -167,7 +169,7 @@ impl AddressBook {
         Ok(())
     }
 
-    /// A name as the book spells it, and its party.
+    /// Looks up a name, and returns its stored spelling and its party.
     #[must_use]
     pub fn entry(&self, name: &str) -> Option<(&str, Party)> {
         let key = Self::name_key(name).ok()?;
@@ -175,7 +177,7 @@ impl AddressBook {
         found.map(|(name, party)| (name.as_str(), *party))
     }
 
-    /// Lets the asset's symbol alone stand for it.
+    /// Registers the asset, so that its symbol can be used without an issuer.
     ///
     /// # Errors
     /// If the symbol stands for the asset of another issuer.
@@ -187,7 +189,7 @@ impl AddressBook {
         Err(NameFault::Taken(asset.symbol.to_string(), format!("{}@{}", asset.symbol, self.party_text(&known))))
     }
 
-    /// Reads a name, an address, or 64 hexadecimal digits.
+    /// Resolves a party from a name, an address, or 64 hexadecimal digits.
     ///
     /// # Errors
     /// If the name is not in the book, or the key is mistyped.
@@ -201,7 +203,8 @@ impl AddressBook {
         }
     }
 
-    /// Nothing is guessed, but a name that differs only in zeros, accents or signs is pointed out.
+    /// Returns the error for an unknown name. The error suggests a known name that differs only in leading zeros,
+    /// accents or punctuation, but that name is never substituted.
     fn unknown(&self, name: String) -> NameFault {
         let key = name::key(&name);
         let similar = self.parties.iter().find(|(known, _)| name::outline(known).eq(name::outline(&key)));
@@ -217,7 +220,7 @@ impl AddressBook {
         ))
     }
 
-    /// Reads `SYMBOL@ISSUER`, or a symbol that is in the book.
+    /// Resolves an asset from `SYMBOL@ISSUER`, or from a symbol that is in the address book.
     ///
     /// # Errors
     /// If the symbol is mistyped, or the issuer is not known.
@@ -257,7 +260,7 @@ impl AddressBook {
         self.parties.values().map(|(name, party)| (name.as_str(), *party))
     }
 
-    /// All assets that their symbol alone stands for.
+    /// All registered assets, whose symbols can be used without an issuer.
     pub fn assets(&self) -> impl Iterator<Item = AssetType> {
         self.issuers.iter().map(|(symbol, issuer)| AssetType { issuer: *issuer, symbol: *symbol })
     }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use ledger::Quantity;
 
-/// A number above zero whose asset is not known yet.
+/// A positive decimal number that has not yet been converted to the minor units of an asset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecimalAmount {
     whole: String,
@@ -13,25 +13,25 @@ pub struct DecimalAmount {
     fraction: Option<String>,
 }
 
-/// Why a text is no amount of an asset.
+/// The reason why a string is not a valid amount of an asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AmountFault {
-    /// It has other characters than digits and one point.
+    /// The text is not a sequence of digits with at most one decimal point.
     #[error("an amount must be a whole number, or a number with a decimal point such as 1000.50")]
     Syntax,
-    /// A comma separates thousands in some countries, and decimals in others.
+    /// The text contains a comma, which is ambiguous: it separates thousands in some countries, and decimals in others.
     #[error("commas are ambiguous: use a point as the decimal separator, and optionally _ to group digits")]
     Comma,
-    /// It is zero or negative.
+    /// The amount is zero or negative.
     #[error("an amount must be above zero")]
     NotPositive,
-    /// It has a fraction, and nobody has said how many decimals the asset has.
+    /// The amount has a decimal point, but the issuer has not defined the asset's decimals.
     #[error("the issuer has not described the asset: write a whole number of minor units, without points and commas")]
     Undescribed,
-    /// It is not a whole number of minor units.
+    /// The amount has more decimal places than the asset allows.
     #[error("the asset has only {0} decimals, and nothing is rounded")]
     TooPrecise(u8),
-    /// It does not fit in a quantity.
+    /// The amount exceeds the range of a quantity.
     #[error("an amount must be at most 2^127 - 1 minor units")]
     TooLarge,
 }
@@ -59,16 +59,17 @@ impl FromStr for DecimalAmount {
 }
 
 impl DecimalAmount {
-    /// Whether it was written with a decimal point.
+    /// Returns whether the amount was written with a decimal point.
     #[must_use]
     pub const fn has_point(&self) -> bool {
         self.fraction.is_some()
     }
 
-    /// The amount in minor units of an asset with so many decimals. With `None`, it counts minor units itself.
+    /// Converts the amount to the minor units of an asset with `decimals` decimal places. With `None`, the amount is
+    /// taken to be in minor units already.
     ///
     /// # Errors
-    /// If the result is no whole number, or too large.
+    /// If the amount is not a whole number of minor units, or is too large.
     pub fn quantity(&self, decimals: Option<u8>) -> Result<Quantity, AmountFault> {
         if decimals.is_none() && self.has_point() {
             return Err(AmountFault::Undescribed);
@@ -84,7 +85,7 @@ impl DecimalAmount {
     }
 }
 
-/// Writes a whole number of minor units, of any size, with so many decimals.
+/// Formats an integer number of minor units, of any size, with `decimals` decimal places.
 #[must_use]
 pub fn with_decimals(minor_units: &dyn fmt::Display, decimals: u8) -> String {
     let text = minor_units.to_string();

@@ -5,53 +5,53 @@ use ledger::{AssetType, OutputId, Party, Quantity, Rejection, TermsId};
 /// Why a transaction cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BuildFault {
-    /// A party pays more than it put in or received, and no grant for it is referenced.
+    /// A party pays more than its inputs and receipts cover, and the transaction references no grant that allows this.
     #[error("406 Short: {party} needs {missing} more of {asset}")]
     Short {
-        /// The party that lacks funds.
+        /// The party with insufficient funds.
         party: Party,
-        /// The asset of which it has too little.
+        /// The asset in which the funds are insufficient.
         asset: AssetType,
-        /// How much more it would have to put in.
+        /// The shortfall: the additional quantity that the party must contribute.
         missing: Quantity,
     },
     /// A sum does not fit in 128 bits.
     #[error("407 SumTooLarge: a sum of {0} does not fit a signed 128-bit integer")]
     Overflow(AssetType),
-    /// An output is of another kind than this operation needs.
+    /// An output is not of the kind (position, grant or allocation) that the operation requires.
     #[error("408 WrongKind: {output} is not {expected}")]
     WrongKind {
-        /// The output that cannot be used in this way.
+        /// The id of the output that has the wrong kind.
         output: OutputId,
-        /// The kind that is needed.
+        /// The kind of output that the operation requires.
         expected: &'static str,
     },
     /// The terms have no such leg.
     #[error("409 NoSuchLeg: {terms} have no leg {leg}")]
     NoSuchLeg {
-        /// The terms that lack the leg.
+        /// The id of the terms that do not have the requested leg.
         terms: TermsId,
-        /// The index that was asked for.
+        /// The requested leg index.
         leg: u16,
     },
     /// A group is empty or too large.
     #[error("410 GroupSize: the group has {members} members, but must have 1 to {members_max}")]
     GroupSize {
-        /// The number of its members.
+        /// The number of transactions in the atomic group.
         members: usize,
-        /// The largest number allowed.
+        /// The maximum number of transactions in an atomic group.
         members_max: usize,
     },
     /// A group contains the same transaction twice.
     #[error("411 MemberTwice: member {member} repeats an earlier member of the group")]
     MemberTwice {
-        /// The position of the repeated member.
+        /// The index of the duplicate transaction in the group.
         member: usize,
     },
-    /// A member already belongs to another group.
+    /// A transaction already belongs to another atomic group.
     #[error("412 GroupedTwice: member {member} already belongs to a group")]
     GroupedTwice {
-        /// The position of the member.
+        /// The index of the transaction that already belongs to a group.
         member: usize,
     },
     /// The transaction breaks a rule. Any node would reject it for the same reason.
@@ -60,7 +60,7 @@ pub enum BuildFault {
 }
 
 impl BuildFault {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    /// The stable error code, which `seriatim explain` and docs/reference/errors.md describe.
     #[must_use]
     pub const fn code(&self) -> u16 {
         match self {

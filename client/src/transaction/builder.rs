@@ -1,4 +1,5 @@
-//! From an intent to a transaction: the caller adds movements; change and required signers are derived.
+//! The transaction builder. The caller adds inputs and payments, and the builder derives the change outputs and
+//! required signers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +16,25 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::{Context, ObservedHead};
 use crate::transaction::prepared::{Prepared, group};
 
-/// Collects movements. Whatever a party puts in or receives from settled terms, and does not pay, returns to it as change:
-/// one position per asset. The required signers follow from whose rights are used.
+/// Builds a transaction from inputs, payments and terms. Any funds that a party contributes or receives from settled
+/// terms, and does not pay out, are returned as change in one position per asset. The required signers are derived from
+/// the operations.
 ///
-/// The first fault is kept, and returned by [`Self::prepare`].
+/// The builder records its first error, and [`Self::prepare`] returns it.
 #[derive(Debug, Clone)]
 pub struct TransactionBuilder {
     context: Context,
     seen_head: Option<SeenHead>,
     pub(crate) observed_head: ObservedHead,
     movements: Movements,
-    /// Positions in `movements.terms`, by the terms' nonce.
+    /// Indices into `movements.terms`, keyed by the nonce of the terms.
     revealed: BTreeMap<u64, Vec<usize>>,
     supply: BTreeMap<AssetType, Quantity>,
-    /// The quantity that each party has put in or received, minus what it has paid.
+    /// Each party's running balance per asset: its inputs and receipts minus its payments.
     balances: BTreeMap<(Party, AssetType), Quantity>,
     signers: BTreeSet<Party>,
     notes: Vec<Note>,
-    /// The payment or the terms that were added last.
+    /// The most recently added payment or terms, to which the next reference is attached.
     latest: Option<ReferenceTarget>,
     fault: Option<BuildFault>,
 }
@@ -60,13 +62,14 @@ impl TransactionBuilder {
         }
     }
 
-    /// The transaction's envelope.
+    /// The transaction's context: its ledger, limits, expiry and nonce.
     #[must_use]
     pub const fn context(&self) -> &Context {
         &self.context
     }
 
-    /// Puts the same content into another envelope, which makes it another transaction. The head is unchanged.
+    /// Replaces the context, so that the same content becomes a new transaction with a new id. The head that the
+    /// transaction is tied to is unchanged.
     pub const fn renew(&mut self, context: Context) -> &mut Self {
         self.context = context;
         self
@@ -85,7 +88,7 @@ impl TransactionBuilder {
         self
     }
 
-    /// Puts in a whole position.
+    /// Adds a position as an input. The position is spent in full.
     pub fn spend(&mut self, position: &LiveOutput) -> &mut Self {
         match &position.contract {
             Contract::Position(held) => {
@@ -96,7 +99,7 @@ impl TransactionBuilder {
         }
     }
 
-    /// Puts in several whole positions.
+    /// Adds several positions as inputs. Each is spent in full.
     pub fn spend_all<'a>(&mut self, positions: impl IntoIterator<Item = &'a LiveOutput>) -> &mut Self {
         for position in positions {
             self.spend(position);
@@ -104,7 +107,8 @@ impl TransactionBuilder {
         self
     }
 
-    /// Pays out of what `from` puts in. Paying oneself splits positions; putting in several and paying nothing merges them.
+    /// Adds a payment that is funded by the inputs of `from`. A payment to oneself splits positions. Spending several
+    /// positions without any payment merges them.
     pub fn transfer(&mut self, from: Party, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
         self.require_positive(Part::Output, quantity).debit(from, asset, quantity).payment(to, asset, quantity)
     }
@@ -124,19 +128,19 @@ impl TransactionBuilder {
         self.require_positive(Part::Supply, quantity).change_supply(asset, Some(quantity)).payment(to, asset, quantity)
     }
 
-    /// Creates the supply with which its issuer pays a leg.
+    /// Issues the new supply that funds a leg whose payer is the asset's issuer.
     pub(crate) fn issue_for(&mut self, leg: &Leg) -> &mut Self {
         self.change_supply(leg.asset, Some(leg.quantity)).move_balance(leg.payer, leg.asset, Some(leg.quantity))
     }
 
-    /// Destroys supply that `owner` puts in. The asset's issuer has to sign, too.
+    /// Destroys supply out of the inputs of `owner`. The asset's issuer must also sign.
     pub fn redeem(&mut self, asset: AssetType, owner: Party, quantity: Quantity) -> &mut Self {
         self.require_positive(Part::Supply, quantity)
             .change_supply(asset, negated(quantity))
             .debit(owner, asset, quantity)
     }
 
-    /// Grants bookkeeping treatment to an owner. The asset's issuer has to sign.
+    /// Creates a grant, which allows `owner` to hold negative positions of the asset. The asset's issuer must sign.
     pub fn grant(&mut self, asset: AssetType, owner: Party) -> &mut Self {
         self.movements.outputs.push(Contract::Grant(Grant { asset, owner }));
         self.signer(asset.issuer)
@@ -150,7 +154,8 @@ impl TransactionBuilder {
         }
     }
 
-    /// Uses a grant: its owner may pay more of the asset than it puts in, and ends up with a negative position.
+    /// References a grant, so that its owner may pay more of the asset than its inputs cover. The shortfall becomes a
+    /// negative position.
     pub fn under_grant(&mut self, grant: &LiveOutput) -> &mut Self {
         match &grant.contract {
             Contract::Grant(granted) => {
@@ -161,8 +166,8 @@ impl TransactionBuilder {
         }
     }
 
-    /// Proposes terms: locks the funds of one leg, out of what its payer puts in. They return to the payer on withdrawal, on
-    /// rejection, or by [`Self::expire`] from `expires_at` on.
+    /// Proposes terms by allocating the funds for one leg out of its payer's inputs. The funds are refunded to the
+    /// payer on withdrawal, on rejection, or by [`Self::expire`] at or after `expires_at`.
     pub fn propose(&mut self, terms: &Terms, leg: u16, expires_at: LogTime) -> &mut Self {
         let id = terms.id();
         let Some(funded) = terms.legs.get(usize::from(leg)).copied() else {
@@ -181,9 +186,9 @@ impl TransactionBuilder {
         self
     }
 
-    /// Settles terms: every receiver is paid. Allocations fund their legs. The payers of the other legs sign, and pay out of
-    /// what they put in or receive in the same transaction; this is also how terms are accepted. A party that is paid by
-    /// several legs gets one position per asset, change included, and none if the sums cancel out.
+    /// Settles terms, paying every receiver. Each allocation funds its leg. The payers of the remaining legs must sign,
+    /// and pay from their inputs or from funds received in the same transaction. This is also how a proposal is
+    /// accepted. A party's receipts and change are combined into one position per asset, or none if they sum to zero.
     ///
     /// Pass at most one allocation per leg. Terms that were proposed repeatedly have several.
     pub fn settle(&mut self, terms: &Terms, allocations: &[LiveOutput]) -> &mut Self {
@@ -215,7 +220,7 @@ impl TransactionBuilder {
         self.refund(allocation, Unlock::Withdraw)
     }
 
-    /// Rejects terms and returns their allocations. `party` has to be a party to the terms, and signs.
+    /// Rejects terms and refunds their allocations. `party` must be a party to the terms, and must sign.
     pub fn reject(&mut self, terms: &Terms, allocations: &[LiveOutput], party: Party) -> &mut Self {
         self.reveal(terms, TermsAction::Reject).signer(party);
         for allocation in allocations {
@@ -224,13 +229,13 @@ impl TransactionBuilder {
         self
     }
 
-    /// Returns an expired allocation. Anybody may do that, without a signature.
+    /// Refunds an expired allocation. This requires no signature, so anyone may do it.
     pub fn expire(&mut self, allocation: &LiveOutput) -> &mut Self {
         self.refund(allocation, Unlock::Expire)
     }
 
-    /// Gives the payment, issue or terms that were added last a reference of `party`, which signs. The transaction is rejected
-    /// if the party has used the reference before.
+    /// Attaches a reference of `party` to the most recently added payment, issue or terms. The party must sign. The
+    /// transaction is rejected if the party has used the reference before.
     pub fn reference(&mut self, party: Party, reference: SettlementReference) -> &mut Self {
         let Some(target) = self.latest else {
             return self.fail(Rejection::NoteInvalid { note: to_u16(self.notes.len()) }.into());
@@ -239,7 +244,7 @@ impl TransactionBuilder {
         self.signer(party)
     }
 
-    /// Describes an asset, once and for ever. Its issuer has to sign.
+    /// Permanently sets an asset's description. The asset's issuer must sign.
     pub fn describe(&mut self, description: AssetDescription) -> &mut Self {
         self.signer(description.asset.issuer).notes.push(Note::Description(description));
         self
@@ -248,7 +253,7 @@ impl TransactionBuilder {
     /// Completes the transaction, and checks every rule that depends neither on signatures nor on the ledger's state.
     ///
     /// # Errors
-    /// The first fault of the calls before, the funds that a party lacks, or the rule that is broken.
+    /// If an earlier builder call failed, a party has insufficient funds, or the transaction breaks a rule.
     pub fn prepare(&self) -> Result<Prepared, BuildFault> {
         self.clone().into_prepared()
     }
@@ -318,7 +323,8 @@ impl TransactionBuilder {
         self.fail(Rejection::QuantityOutOfRange { part, index: to_u16(before) }.into())
     }
 
-    /// The payer has to sign, even if it pays only with what it receives in the same transaction.
+    /// Debits the running balance of `from`. The payer must sign even if it pays only with funds received in the same
+    /// transaction.
     fn debit(&mut self, from: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
         self.signer(from).move_balance(from, asset, negated(quantity))
     }
@@ -341,7 +347,8 @@ impl TransactionBuilder {
         self.signer(asset.issuer)
     }
 
-    /// Adds terms only once, even if several of their legs are proposed together.
+    /// Adds terms and their action to the transaction, unless they are already present, as when several legs are
+    /// proposed together.
     fn reveal(&mut self, terms: &Terms, action: TermsAction) -> &mut Self {
         let revealed = &mut self.movements.terms;
         let indices = self.revealed.entry(terms.nonce).or_default();
@@ -372,7 +379,8 @@ pub(crate) fn chain(first: Prepared, second: &mut TransactionBuilder) -> Result<
     group(vec![first, second.prepare()?], &second.context().limits)
 }
 
-/// Converts an index. The limits refuse a transaction in which it does not fit.
+/// Converts an index to `u16`, saturating on overflow. A transaction with such a large index fails the limit checks
+/// anyway.
 fn to_u16(position: usize) -> u16 {
     u16::try_from(position).unwrap_or(u16::MAX)
 }

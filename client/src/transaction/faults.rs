@@ -8,36 +8,37 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::outcome::Unresolved;
 use crate::transaction::prepared::SignatureFault;
 
-/// Why no positions were selected.
+/// The reason why an owner's positions cannot fund a payment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
-    /// The owner does not have that much, even including the funds locked in its own open proposals.
+    /// The owner has insufficient funds, even including those locked in its own open proposals.
     #[error("400 Insufficient: {wanted} wanted, {free} free, {claimed} claimed")]
     Insufficient {
-        /// The quantity that was asked for.
+        /// The quantity that the payment requires.
         wanted: Quantity,
-        /// The free quantity.
+        /// The quantity that the owner can spend now.
         free: Quantity,
-        /// The claimed quantity.
+        /// The quantity that is reserved for other transactions.
         claimed: Quantity,
     },
-    /// The owner has it, but open transactions use it or its own proposals lock it. Try again once they have ended.
+    /// The owner has enough funds, but they are reserved for transactions in flight or locked in its own proposals.
+    /// Retry once those have finished.
     #[error("401 Locked: {wanted} wanted, {free} free, {claimed} claimed, {allocated} in open proposals")]
     Locked {
-        /// The quantity that was asked for.
+        /// The quantity that the payment requires.
         wanted: Quantity,
-        /// The free quantity.
+        /// The quantity that the owner can spend now.
         free: Quantity,
-        /// The claimed quantity.
+        /// The quantity that is reserved for other transactions.
         claimed: Quantity,
         /// The quantity that is locked to settlement terms.
         allocated: Quantity,
     },
-    /// The owner has it, but in positions that are too many or too large for one transaction. See
+    /// The owner has enough funds, but in positions that are too many or too large for one transaction. See
     /// [`crate::Wallet::prepare_merge`].
     #[error("402 Fragmented: {wanted} wanted, the largest {inputs_max} positions hold less")]
     Fragmented {
-        /// The quantity that was asked for.
+        /// The quantity that the payment requires.
         wanted: Quantity,
         /// How many positions a transaction may consume.
         inputs_max: usize,
@@ -45,7 +46,7 @@ pub enum Shortage {
 }
 
 impl Shortage {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    /// The stable error code, which `seriatim explain` and docs/reference/errors.md describe.
     #[must_use]
     pub const fn code(&self) -> u16 {
         match self {
@@ -65,7 +66,7 @@ impl Shortage {
 /// Why a call did not execute its operation. This says nothing about earlier calls whose outcome is unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountFault {
-    /// The party does not have enough, or not enough that is free.
+    /// The party's funds are insufficient, reserved or too fragmented.
     #[error(transparent)]
     Shortage(#[from] Shortage),
     /// The transaction cannot be built.
@@ -77,7 +78,7 @@ pub enum AccountFault {
     /// A read from the ledger or a call to the signer failed.
     #[error(transparent)]
     Problem(#[from] Problem),
-    /// The outputs to consume are not live, or another transaction is using them.
+    /// The inputs are already spent, or are reserved for another transaction.
     #[error("403 Claimed: the outputs are already in use or spent")]
     Claimed,
     /// The terms have no leg that this party pays.
@@ -86,15 +87,15 @@ pub enum AccountFault {
     /// Another party has not funded its leg yet.
     #[error("405 Unfunded: leg {leg} is not funded yet: {payer} must fund it")]
     Unfunded {
-        /// The position of the leg in the terms.
+        /// The index of the unfunded leg in the terms.
         leg: u16,
-        /// The party that has to fund it.
+        /// The party that must fund the leg.
         payer: Party,
     },
 }
 
 impl AccountFault {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    /// The stable error code, which `seriatim explain` and docs/reference/errors.md describe.
     #[must_use]
     pub fn code(&self) -> u16 {
         match self {
@@ -109,28 +110,29 @@ impl AccountFault {
     }
 }
 
-/// Why a request was not carried out. Nothing of it happened, except perhaps with [`Self::Unknown`] and [`Self::Stopped`].
+/// The reason why a request failed. The request had no effect, except that it may have committed after
+/// [`Self::Unknown`] or [`Self::Stopped`].
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Unsettled {
-    /// The ledger rejected it.
+    /// The ledger rejected the request's transaction.
     #[error("rejected: {0}")]
     Rejected(Rejection),
-    /// The party has too little ([`Shortage::Insufficient`]). Or it has enough, but open transactions use it or its own
-    /// proposals lock it ([`Shortage::Locked`]).
+    /// The party's funds are insufficient ([`Shortage::Insufficient`]), or are tied up in transactions in flight or in
+    /// its own proposals ([`Shortage::Locked`]).
     #[error(transparent)]
     Shortage(#[from] Shortage),
-    /// It breaks a rule, or has a leg that this party cannot fund.
+    /// The request breaks a ledger rule, or has a leg that this party cannot fund.
     #[error(transparent)]
     Build(#[from] BuildFault),
-    /// It needs a signature that this party cannot give.
+    /// The transaction needs a signature that this party cannot provide.
     #[error(transparent)]
     Signature(#[from] SignatureFault),
     /// Another party has not funded its leg yet.
     #[error("405 Unfunded: leg {leg} is not funded yet: {payer} must fund it")]
     Unfunded {
-        /// The position of the leg in the terms.
+        /// The index of the unfunded leg in the terms.
         leg: u16,
-        /// The party that has to fund it.
+        /// The party that must fund the leg.
         payer: Party,
     },
     /// The terms have no leg that this party pays.
@@ -142,24 +144,25 @@ pub enum Unsettled {
     /// Too many requests are open ([`crate::strategy::StrategyOptions::requests_max`]). Try again once some have a result.
     #[error("417 TooManyOpen: too many requests are open: retry when some have finished")]
     TooManyOpen,
-    /// No node accepted it.
+    /// No node accepted the transaction.
     #[error("no node accepted it: {0}")]
     Refused(Problem),
-    /// It may have happened. The token resolves the outcome.
+    /// The transaction may have committed. Use the token to resolve its outcome.
     #[error("outcome unknown: {problem}")]
     Unknown {
-        /// Resolves the outcome with [`crate::Client::resolve`].
+        /// The token to pass to [`crate::Client::resolve`] to learn the outcome.
         token: Box<Unresolved>,
-        /// As in [`crate::Outcome::Unknown`].
+        /// The reason why the outcome is unknown. See [`crate::Outcome::Unknown`].
         problem: Problem,
     },
-    /// The strategy's tasks were aborted. The ledger shows whether it happened; open transactions are in the outbox.
+    /// The strategy's tasks were aborted. Check the ledger to learn whether the request committed. Unresolved
+    /// transactions remain in the outbox.
     #[error("outcome unknown: the strategy was stopped")]
     Stopped,
 }
 
 impl Unsettled {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    /// The stable error code, which `seriatim explain` and docs/reference/errors.md describe.
     #[must_use]
     pub fn code(&self) -> u16 {
         match self {

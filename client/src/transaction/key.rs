@@ -1,4 +1,5 @@
-//! Keys: made from a seed or at random, and kept in files that only their owner can read.
+//! Private keys, which are derived from a seed or generated at random, and stored in files that only their owner can
+//! read.
 
 use std::path::Path;
 
@@ -48,7 +49,7 @@ impl Key {
         self.signing.sign_transaction(body)
     }
 
-    /// The same key as the ledger's type.
+    /// The underlying [`SigningKey`] of the ledger crate.
     #[must_use]
     pub const fn signing_key(&self) -> &SigningKey {
         &self.signing

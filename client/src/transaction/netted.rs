@@ -1,11 +1,11 @@
-//! Trades that settle together in one transaction, in which each party puts in only what it pays net.
+//! Netting: trades that settle together in one transaction, to which each party contributes only its net payment.
 //!
-//! Every trade is revealed as terms of its own, with its parties' references, so it is an event of its own. Among signers the
-//! ledger checks only conservation: each party has to [check](check_netting) its own net change before it signs.
-//! [`crate::strategy::settle_netted`] does both.
+//! Each trade appears as separate terms with its parties' references, so it has its own event. Among the signers, the
+//! ledger checks only that funds are conserved, so each party must [check](check_netting) its own net change before it
+//! signs. [`crate::strategy::settle_netted`] builds the transaction and runs these checks.
 //!
-//! A plain payment is an output of its full amount, which a receiver that pays the money on never has. So a netted payment is
-//! written as terms, which [`as_netted_payment`] reads back.
+//! An ordinary payment creates an output for its full amount, which is impossible if the receiver spends the funds in
+//! the same transaction. A netted payment is therefore encoded as terms, which [`as_netted_payment`] decodes.
 
 mod check;
 
@@ -13,16 +13,16 @@ use ledger::{AssetType, EventKind, Grant, Leg, Party, Quantity, SettlementEvent,
 
 pub use check::check_netting;
 
-/// The symbol of [`marker_of`].
+/// The asset symbol of the marker grant that [`netting_marker`] returns.
 const MARKER_SYMBOL: &str = "NETTING-MARKER";
 
-/// One of the trades that settle together.
+/// A trade or payment within a netted transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NettedTrade {
-    /// Its terms on the ledger.
+    /// The terms that represent the trade on the ledger.
     pub terms: Terms,
-    /// The references that it uses up. Events show them in this order.
+    /// The parties' references for the trade, in the order in which events list them.
     pub references: Vec<(Party, SettlementReference)>,
 }
 
@@ -33,14 +33,16 @@ impl NettedTrade {
         Self { terms, references }
     }
 
-    /// A payment under its payer's reference. Further references may be added after that one.
+    /// Creates a netted payment with its payer's reference. Further references may be appended, but the payer's must
+    /// come first.
     #[must_use]
     pub fn payment(leg: Leg, reference: SettlementReference) -> Self {
         Self { terms: payment_terms(leg, &reference), references: vec![(leg.payer, reference)] }
     }
 }
 
-/// The event as a payment with one leg, if it has settled a [`NettedTrade::payment`]. It keeps the id of its terms.
+/// Converts an event that settled a [`NettedTrade::payment`] to a payment event with one leg and the same terms id.
+/// Returns `None` for any other event.
 #[must_use]
 pub fn as_netted_payment(event: &SettlementEvent) -> Option<SettlementEvent> {
     let (EventKind::Settled, [first, second], [(giver, reference), ..]) =
@@ -61,8 +63,9 @@ pub fn as_netted_payment(event: &SettlementEvent) -> Option<SettlementEvent> {
     })
 }
 
-/// Terms need two legs: all but one minor unit, and that unit. A single unit is two, with one in return. The nonce is the
-/// complement of that of [`Terms::referenced`], so that no other terms are taken for a payment.
+/// Encodes a payment as terms. Terms need two legs, so the amount is split into one minor unit and the remainder. A
+/// payment of one unit is encoded as two units paid and one returned. The nonce is the bitwise complement of the nonce
+/// from [`Terms::referenced`], so that no other terms are mistaken for a payment.
 fn payment_terms(leg: Leg, reference: &SettlementReference) -> Terms {
     let unit = Leg { quantity: Quantity::new(1), ..leg };
     let legs = match leg.quantity.minor_units() {
@@ -73,8 +76,8 @@ fn payment_terms(leg: Leg, reference: &SettlementReference) -> Terms {
     Terms { nonce: !terms.nonce, ..terms }
 }
 
-/// The ledger rejects a transaction without inputs and outputs. Where all legs cancel out, a party creates this grant to itself,
-/// for an asset that is never issued, or revokes it if it exists.
+/// Returns the party's marker: a grant to itself for an asset that is never issued. The ledger rejects a transaction
+/// without inputs and outputs, so when all legs cancel out, a party creates this grant, or revokes it if it exists.
 pub(crate) fn marker_of(party: Party) -> Grant {
     let symbol = MARKER_SYMBOL.parse().expect("the constant is a symbol");
     Grant { asset: AssetType { issuer: party, symbol }, owner: party }

@@ -10,39 +10,41 @@ use proto::{Problem, ProblemKind};
 
 use crate::transaction::prepared::{SignedTransaction, UNSIGNED};
 
-/// The field that a problem names if a transaction is valid for too long.
+/// The field name that an error response reports if a transaction's validity period is too long.
 pub(crate) const VALID_UNTIL: &str = "valid_until";
-/// The kind of resource in the problem of a transaction that a signing policy does not admit.
+/// The resource type in the error for a transaction whose signatures do not satisfy a signing policy.
 const AUTHORIZATION: &str = "authorization";
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the transaction may have been rejected, or its outcome may be unknown"]
 pub enum Outcome {
-    /// It happened, and that is final.
+    /// The transaction committed. This is final.
     Committed {
-        /// Its record in the ledger.
+        /// The transaction's outcome record in the log.
         record: OutcomeRecord,
-        /// The batch that contains it.
+        /// The batch that contains the transaction.
         batch: u64,
     },
-    /// It did not happen and never will. Do not send it again: build another transaction.
+    /// The transaction was rejected and will never commit. Build a new transaction instead of resubmitting.
     Rejected {
-        /// The rule that it breaks, with number and evidence.
+        /// The rule that the transaction breaks, with its error code and evidence.
         rejection: Rejection,
-        /// Its record in the ledger, if it was ordered at all.
+        /// The transaction's outcome record, or `None` if it was rejected before being sequenced.
         record: Option<OutcomeRecord>,
     },
-    /// No node accepted it before the deadline, so it did not happen. The same bytes may be submitted again.
+    /// No node accepted the transaction before the deadline, so it had no effect. The same bytes may be submitted
+    /// again.
     Refused {
-        /// The last problem.
+        /// The error from the last attempt.
         problem: Problem,
     },
-    /// It may have happened, or may still happen until its `valid_until`.
+    /// The transaction may have committed, or may still commit until its `valid_until`.
     Unknown {
-        /// Resolves the outcome with [`crate::Client::resolve`].
+        /// The token to pass to [`crate::Client::resolve`] to learn the outcome.
         token: Unresolved,
-        /// Error 304, whose message gives the cause, or 308 if the outcome has been pruned. Its effect is always unknown.
+        /// Error 304, whose message gives the cause, or error 308 if the outcome has been pruned. The error always
+        /// reports its effect as unknown.
         problem: Problem,
     },
 }
@@ -53,13 +55,15 @@ impl Outcome {
         Self::Unknown { token, problem: cause.with_unknown_outcome() }
     }
 
-    /// The outcome of a transaction that a signing policy does not admit, and that can still be signed again.
+    /// Creates the unknown outcome of a transaction whose signatures do not satisfy a signing policy, but that can
+    /// still be signed again.
     pub(crate) fn unauthorised(token: Unresolved, message: String) -> Self {
         let resource = Some((AUTHORIZATION.to_owned(), token.transaction().to_string()));
         Self::Unknown { token, problem: Problem { resource, ..Problem::new(ProblemKind::OutcomeUnknown, message) } }
     }
 
-    /// The outcome of the member that caused a rejection, or else of the last member.
+    /// Reduces the outcomes of an atomic group to one: that of the transaction that caused a rejection, or else that of
+    /// the last transaction.
     pub(crate) fn of_group(outcomes: Vec<Self>) -> Self {
         let is_own = |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
         outcomes.into_iter().max_by_key(is_own).expect("a submission has as many outcomes as members")
@@ -81,7 +85,8 @@ impl Outcome {
         }
     }
 
-    /// The token, if the outcome is unknown until a signer signs with its current keys or the transaction expires.
+    /// Returns the token if the transaction is waiting to be signed again. Its outcome stays unknown until a signer
+    /// signs with its current keys or the transaction expires.
     pub(crate) fn awaited_signature(&self) -> Option<&Unresolved> {
         if let Self::Unknown { token, .. } = self { self.is_unauthorised().then_some(token) } else { None }
     }
@@ -104,7 +109,7 @@ impl Outcome {
         }
     }
 
-    /// Whether the transaction happened.
+    /// Returns whether the transaction committed.
     #[must_use]
     pub const fn is_committed(&self) -> bool {
         matches!(self, Self::Committed { .. })
@@ -116,15 +121,17 @@ impl Outcome {
         !matches!(self, Self::Unknown { .. })
     }
 
-    /// Whether it was refused because it is valid for longer than the ledger allows. It did not happen, and no copy of it is under
-    /// way. The client asks for the limit again, so a transaction from a new [`crate::Client::context`] can take its place. Never send
-    /// the old bytes after that: the ledger takes them once their expiry is near enough.
+    /// Returns whether the transaction was refused because its validity period exceeds the ledger's limit. The
+    /// transaction then had no effect, and no copy of it is in flight. The client refreshes the limit, so you can build
+    /// a replacement from a new [`crate::Client::context`]. Never resubmit the old bytes after that, because the ledger
+    /// accepts them once their expiry is near enough.
     #[must_use]
     pub fn is_valid_for_too_long(&self) -> bool {
         matches!(self, Self::Refused { problem } if problem.violations.iter().any(|violation| violation.field == VALID_UNTIL))
     }
 
-    /// Whether the log records the transaction as rejected for its head. That is final, so no copy of it can commit.
+    /// Returns whether the log records the transaction as rejected with `HeadUnknown`. A recorded rejection is final,
+    /// so no copy of the transaction can commit.
     pub(crate) const fn has_unknown_head(&self) -> bool {
         matches!(self, Self::Rejected { rejection: Rejection::HeadUnknown { .. }, record: Some(_) })
     }
@@ -139,8 +146,8 @@ impl Outcome {
     }
 }
 
-/// The input that another transaction consumed, if the transaction was rejected for that. An unknown input counts, too:
-/// once history is pruned, the ledger reports spent outputs from before it as unknown.
+/// Returns the already spent input that caused a rejection, if any. `InputUnknown` also counts, because the ledger
+/// reports outputs that were spent in pruned history as unknown.
 pub(crate) const fn lost_input(rejection: &Rejection) -> Option<OutputId> {
     if let Rejection::InputSpent { output, .. } | Rejection::InputUnknown { output, .. } = rejection {
         Some(*output)
@@ -149,14 +156,14 @@ pub(crate) const fn lost_input(rejection: &Rejection) -> Option<OutputId> {
     }
 }
 
-/// A transaction whose outcome is unknown, with everything needed to resolve it. It can be encoded, kept in a file, and
-/// resolved after a restart.
+/// A transaction whose outcome is unknown, with everything needed to resolve it. It can be encoded, stored in a file,
+/// and resolved after a restart.
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Unresolved {
     /// The transactions submitted together: one, or an atomic group.
     pub(crate) members: Vec<Vec<u8>>,
     pub(crate) ids: Vec<TransactionId>,
-    /// The position of the unresolved transaction among the members.
+    /// The index of the unresolved transaction in `members`.
     pub(crate) member: u32,
     pub(crate) valid_until: LogTime,
 }
@@ -184,7 +191,8 @@ impl Unresolved {
         }
     }
 
-    /// Whether it is an accepted swap, with zeros in the place of the other party's signature.
+    /// Returns whether the transaction is an accepted swap that still has the all-zero placeholder for the other
+    /// party's signature.
     pub(crate) fn lacks_a_signature(&self) -> bool {
         let [only] = self.members.as_slice() else { return false };
         ReceivedTransaction::decode(only).is_ok_and(|received| received.authorizations().any(|it| *it == UNSIGNED))
@@ -210,13 +218,14 @@ impl Unresolved {
     /// The unresolved transaction.
     ///
     /// # Panics
-    /// Never: tokens are made with their transaction, and decoding checks it.
+    /// Does not panic in practice, because the constructors and the decoder ensure that the token contains its
+    /// transaction.
     #[must_use]
     pub fn transaction(&self) -> TransactionId {
         *self.ids.get(self.position()).expect("the constructor and the decoder make sure that it is there")
     }
 
-    /// The log time from which on the transaction can no longer happen.
+    /// The transaction's expiry. It cannot commit at or after this log time.
     #[must_use]
     pub const fn valid_until(&self) -> LogTime {
         self.valid_until
@@ -231,7 +240,7 @@ impl Unresolved {
     /// Decodes a token that [`Self::encode`] wrote.
     ///
     /// # Errors
-    /// If the bytes are not such a token.
+    /// If the bytes are not a valid encoded token.
     pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         let token = Self::try_from_slice(bytes)?;
         if token.position() >= token.ids.len() || token.ids.len() != token.members.len() {
@@ -273,7 +282,7 @@ impl SignedSubmission {
         self.members.iter().map(Bytes::len).sum()
     }
 
-    /// One outcome for each member, made from its position.
+    /// Returns one outcome per transaction, by calling `outcome` with each transaction's index.
     pub(crate) fn all(&self, outcome: impl Fn(usize) -> Outcome) -> Vec<Outcome> {
         (0..self.members.len()).map(outcome).collect()
     }

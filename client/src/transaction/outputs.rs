@@ -18,7 +18,8 @@ pub fn allocations_of(terms: &TermsId, record: &OutcomeRecord, body: &Body) -> V
     filtered_outputs_of(record, body, |created| matches!(created, Contract::Allocation(held) if held.terms == *terms))
 }
 
-/// The outputs of [`outputs_of`] that are `wanted`. Computes identifiers only for these, because each takes a hash.
+/// Returns the outputs of [`outputs_of`] that match `predicate`. Ids are computed only for these outputs, because each
+/// id costs a hash.
 pub(crate) fn filtered_outputs_of(
     record: &OutcomeRecord,
     body: &Body,
@@ -33,7 +34,7 @@ pub(crate) fn filtered_outputs_of(
     (0_u16..).zip(&movements.outputs).filter(|(_, contract)| wanted(contract)).map(output).collect()
 }
 
-/// The sums of one asset or of all. Allocations that have expired by `now` count as free.
+/// Sums outputs by asset, optionally for one asset only. Allocations that have expired by `now` count as free.
 pub(crate) fn sum_outputs(outputs: &[LiveOutput], asset: Option<AssetType>, now: LogTime) -> AssetBalances {
     let mut sums = AssetBalances::new();
     for output in outputs.iter().filter(|output| asset.is_none_or(|asset| asset == output.contract.asset())) {

@@ -23,17 +23,18 @@ use crate::transaction::context::{Context, ObservedHead};
 use crate::transaction::key::Key;
 use crate::transaction::outcome::Unresolved;
 
-/// Stands for a missing signature.
+/// The all-zero placeholder for a missing signature.
 pub(crate) const UNSIGNED: Authorization = Authorization::FoundingKey(Signature::from_bytes([0; SIGNATURE_BYTES]));
-/// The tag of format 2, and the length of its list of authorizations.
+/// The size of the extra header in transaction format 2: the format tag, and the length prefix of the authorization
+/// list.
 const EXTENSION_HEADER_BYTES: usize = 5;
 
-/// A transaction that passes every order-free rule, but still lacks signatures.
+/// A transaction that passes stateless validation except for its signatures, which are still being collected.
 #[derive(Debug, Clone)]
 pub struct Prepared {
     body: Body,
     id: TransactionId,
-    /// The transaction's canonical bytes. The signatures are at the end, and are zeros here.
+    /// The transaction's canonical bytes, with all-zero placeholders for the signatures at the end.
     unsigned: Vec<u8>,
     signatures: BTreeMap<Party, Authorization>,
     size_bytes: usize,
@@ -46,16 +47,16 @@ pub enum SignatureFault {
     /// The transaction does not name this party as a signer.
     #[error("413 NotASigner: {0} is not a signer of this transaction")]
     NotASigner(Party),
-    /// It is not this party's signature over this transaction.
+    /// The signature is not valid for this party and transaction.
     #[error("414 SignatureFalse: the signature is not valid for {0} and this transaction")]
     False(Party),
-    /// Signatures are missing.
+    /// These required signers have not signed.
     #[error("415 SignaturesMissing: these parties have not signed: {0:?}")]
     Missing(Vec<Party>),
 }
 
 impl SignatureFault {
-    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    /// The stable error code, which `seriatim explain` and docs/reference/errors.md describe.
     #[must_use]
     pub const fn code(&self) -> u16 {
         match self {
@@ -67,7 +68,7 @@ impl SignatureFault {
 }
 
 impl Prepared {
-    /// Checks every order-free rule except those about signatures.
+    /// Runs stateless validation on `body`, except for the signature checks.
     pub(crate) fn check(body: Body, identity: &LedgerIdentity, limits: &Limits) -> Result<Self, Rejection> {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
         let (received, unsigned) = ReceivedTransaction::encode(Transaction { body, signatures });
@@ -89,7 +90,7 @@ impl Prepared {
         Some(prepared)
     }
 
-    /// Prepares a command: the ledger chooses its inputs when it applies it.
+    /// Prepares a command: a transaction whose inputs the ledger selects when applying it.
     ///
     /// # Errors
     /// If the command breaks a rule.
@@ -97,7 +98,7 @@ impl Prepared {
         Self::command_as(context, command, None)
     }
 
-    /// As [`Self::command`], with a reference of one of its payers.
+    /// Prepares a command like [`Self::command`], with an optional reference of one of its payers.
     ///
     /// # Errors
     /// If the command breaks a rule.
@@ -130,7 +131,7 @@ impl Prepared {
         Self::check(body, &context.identity, &context.limits)
     }
 
-    /// Reads what [`Self::canonical_bytes`] wrote, for the ledger of this context.
+    /// Decodes the output of [`Self::canonical_bytes`], and validates it for the ledger of `context`.
     ///
     /// # Errors
     /// If the bytes are not exactly one body, or it breaks a rule.
@@ -151,15 +152,15 @@ impl Prepared {
         &self.body
     }
 
-    /// The outputs that it creates if it happens, for later members of the same group to spend. Those of a command are not
-    /// known beforehand.
+    /// The outputs that the transaction creates if it commits, which later transactions of the same atomic group can
+    /// spend. A command's outputs are not known in advance.
     #[must_use]
     pub fn outputs(&self) -> Vec<LiveOutput> {
         expected_outputs(&self.id, &self.body)
     }
 
-    /// The canonical bytes of the body, for signing elsewhere. The signer decodes them with [`borsh`], checks what they say,
-    /// and signs [`Body::signed_message`] of the decoded body.
+    /// The canonical bytes of the body, for an external signer. The signer decodes them with [`borsh`], reviews the
+    /// content, and signs [`Body::signed_message`] of the decoded body.
     #[must_use]
     pub fn canonical_bytes(&self) -> Vec<u8> {
         canonical_bytes(&self.body)
@@ -208,8 +209,9 @@ impl Prepared {
         authorization_message(&self.id, self.body.atomic.as_ref(), party, policy)
     }
 
-    /// Adds one key's signature of [`Self::policy_message`], and discards the party's signatures under any other policy. The
-    /// party counts as signed from its first key on: the caller must collect a quorum.
+    /// Adds one key's signature of [`Self::policy_message`], and discards the party's signatures under any other
+    /// policy. The party counts as having signed after its first signature, so the caller is responsible for collecting
+    /// a quorum.
     ///
     /// # Errors
     /// If the party is not a signer, or the signature is not valid for this key and transaction.
@@ -236,7 +238,7 @@ impl Prepared {
     /// Replaces a party's signatures.
     ///
     /// # Errors
-    /// As [`Self::add_signature`].
+    /// If the party is not a signer, or its signatures are absent or not valid for this transaction.
     #[doc(hidden)]
     pub fn add_authorization(self, party: Party, authorization: Authorization) -> Result<Self, SignatureFault> {
         self.expect_signer(&party)?;
@@ -276,7 +278,8 @@ impl Prepared {
         self.body.signers.iter().map(|party| self.signatures.get(party).unwrap_or(&MISSING))
     }
 
-    /// Checks the limits that the signatures of policies can make a transaction exceed.
+    /// Checks the limits on size and signature count, which signatures under signing policies can push a transaction
+    /// over.
     pub(crate) fn check_size(&self) -> Result<(), BuildFault> {
         let count = self.authorizations().map(Authorization::signature_count).sum();
         let [bytes, bytes_max, count, count_max] = [self.size_bytes, self.size_bytes_max, count, SIGNATURES_MAX]
@@ -302,7 +305,7 @@ impl Prepared {
     /// The transaction with all its signatures.
     ///
     /// # Errors
-    /// If some are missing.
+    /// If a required signer has not signed.
     pub fn finish(self) -> Result<SignedTransaction, SignatureFault> {
         self.into_signed().map(|(signed, _body)| signed)
     }
@@ -316,7 +319,7 @@ impl Prepared {
         Ok(self.into_partly_signed())
     }
 
-    /// The transaction with zeros in the place of missing signatures, and its body.
+    /// Returns the encoded transaction, with all-zero placeholders for missing signatures, and its body.
     pub(crate) fn into_partly_signed(self) -> (SignedTransaction, Body) {
         if self.uses_policies() {
             let authorizations = self.authorizations().cloned().collect();
@@ -337,9 +340,9 @@ impl Prepared {
     }
 }
 
-/// Binds transactions into an atomic group: all of them happen, or none. Submit them together and in this order
-/// ([`crate::Client::submit_group`]). Later members may spend outputs of earlier ones ([`Prepared::outputs`]). Sign them
-/// after this call, because the signatures cover the group. They are worth nothing outside it.
+/// Binds transactions into an atomic group, so that they all commit or all fail. Submit them together and in this order
+/// ([`crate::Client::submit_group`]). Later members may spend the outputs of earlier members ([`Prepared::outputs`]).
+/// Sign them after this call, because the signatures cover the group and are invalid outside it.
 ///
 /// # Errors
 /// If the group is empty or too large, contains a transaction twice, or a member already belongs to a group.
@@ -365,7 +368,7 @@ pub fn group(members: Vec<Prepared>, limits: &Limits) -> Result<Vec<Prepared>, B
     members.into_iter().map(bind).collect()
 }
 
-/// The outputs that a transaction creates if it happens. Its place in the order is not known yet, and is set to 0.
+/// Returns the outputs that a transaction creates if it commits. Their log position is not known yet, and is set to 0.
 #[must_use]
 pub fn expected_outputs(id: &TransactionId, body: &Body) -> Vec<LiveOutput> {
     let live = |(index, (output, contract))| LiveOutput {
@@ -377,7 +380,7 @@ pub fn expected_outputs(id: &TransactionId, body: &Body) -> Vec<LiveOutput> {
     (0_u16..).zip(Effects::of(id, body).created).map(live).collect()
 }
 
-/// A transaction that is ready to be submitted. It may be submitted repeatedly: the same bytes happen at most once.
+/// A transaction that is ready to be submitted. Resubmitting is safe, because the same bytes commit at most once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedTransaction {
     id: TransactionId,
@@ -406,7 +409,7 @@ impl SignedTransaction {
         self.id
     }
 
-    /// The log time from which on the transaction can no longer happen.
+    /// The transaction's expiry. It cannot commit at or after this log time.
     #[must_use]
     pub const fn valid_until(&self) -> LogTime {
         self.valid_until
@@ -451,7 +454,7 @@ impl SignedTransaction {
         }
     }
 
-    /// The terms that it proposes, in its own order.
+    /// The terms that the transaction proposes, in order.
     #[must_use]
     pub fn proposes(&self) -> Vec<Terms> {
         let received = ReceivedTransaction::decode(&self.bytes).map(ReceivedTransaction::into_transaction);

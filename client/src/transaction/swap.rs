@@ -1,12 +1,12 @@
-//! A swap that both parties sign, in one transaction: the two messages, and what a party checks before it signs.
+//! Single-transaction swaps: the offer and acceptance messages, and the checks that each party runs before signing.
 //!
 //! ```text
 //! A: SwapOffer (terms, its share) ─► B: adds its share, checks, signs ─► SwapAcceptance ─► A: checks, signs, submits
 //! ```
-//! The ledger protects only parties that do not sign. So neither party signs before it has checked the whole transaction.
+//! The ledger treats a signature as consent to the whole transaction, so each party checks every field before it signs.
 //!
-//! Deliberately absent: claims, time and the network. [`crate::strategy::Swapper`] adds them. The channel is the application's,
-//! and has to tell who sent an offer: an offer is not signed.
+//! This module does not reserve funds, read the clock or use the network: [`crate::strategy::Swapper`] does that. The
+//! application delivers the messages, and must authenticate the sender of an offer, because offers are not signed.
 
 mod fault;
 mod check;
@@ -30,22 +30,24 @@ use crate::transaction::prepared::{Prepared, SignatureFault};
 pub(crate) use check::{check_net_change, check_terms, require};
 pub use fault::SwapFault;
 
-/// The most positions that a party accepts as its change when it has lost its offer. Strategies ask for fewer.
+/// The maximum number of change positions that a party accepts when it verifies an acceptance without its original
+/// offer. Strategies request fewer.
 const PIECES_MAX: usize = 128;
 
-/// What one party puts into a swap.
+/// One party's contribution to a swap: its funds and references.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SwapShare {
     party: Party,
-    /// Positions to consume, and grants to pay under.
+    /// The positions that the party spends, and the grants that it references.
     funds: Vec<(Origin, Contract)>,
-    /// Positions to make of the party's change.
+    /// The positions into which the party wants its change split.
     pieces: Vec<(AssetType, Quantity)>,
     references: Vec<SettlementReference>,
 }
 
 impl SwapShare {
-    /// The party pays out of these positions, or under these grants, and gives the swap these references.
+    /// Creates the share of `party`, which pays from the positions or grants in `funds` and attaches `references` to
+    /// the swap.
     #[must_use]
     pub fn new<'a>(
         party: Party,
@@ -60,7 +62,8 @@ impl SwapShare {
         Self { pieces, ..self }
     }
 
-    /// Adds the share to a transaction whose latest terms are the swap's.
+    /// Adds the share's signer, references and funds to a transaction. The swap's terms must be the most recently added
+    /// terms.
     fn add_to(&self, transaction: &mut TransactionBuilder) {
         transaction.signer(self.party);
         for reference in &self.references {
@@ -77,7 +80,7 @@ impl SwapShare {
     }
 }
 
-/// The first message of a swap: terms between two parties, and the share of the one that offers. It binds nobody.
+/// The first message of a swap, with the terms and the offering party's share. An offer is unsigned and not binding.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SwapOffer {
     cluster: ClusterId,
@@ -87,8 +90,8 @@ pub struct SwapOffer {
     share: SwapShare,
 }
 
-/// The answer to an offer: the whole transaction, signed by the party that accepts. Until the offer's `valid_until`, the party
-/// that offered can make it happen.
+/// The response to an offer: the complete transaction, signed by the accepting party. The offering party can sign and
+/// submit it until the offer's `valid_until`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwapAcceptance {
     body: Body,
@@ -96,7 +99,7 @@ pub struct SwapAcceptance {
 }
 
 impl SwapOffer {
-    /// An offer on the context's ledger, until its `valid_until`.
+    /// Creates an offer for the ledger of `context`, which expires at the context's `valid_until`.
     ///
     /// # Errors
     /// If the terms break a rule, or are not between the share's party and exactly one other.
@@ -119,22 +122,23 @@ impl SwapOffer {
         self.share.party
     }
 
-    /// The references that this party gives the swap.
+    /// The offering party's references for the swap.
     #[must_use]
     pub fn references(&self) -> &[SettlementReference] {
         &self.share.references
     }
 
-    /// The log time from which on the swap can no longer happen.
+    /// The offer's expiry. The swap cannot commit at or after this log time.
     #[must_use]
     pub const fn valid_until(&self) -> LogTime {
         self.valid_until
     }
 
-    /// Checks the offer by itself, and returns the party that can accept it.
+    /// Validates the offer on its own, and returns the party that can accept it.
     ///
     /// # Errors
-    /// If it is for another ledger, its terms are no swap of its party with one other, or it puts in what is not its party's.
+    /// If the offer is for another ledger, its terms are not a valid swap between the offering party and one other
+    /// party, or it contributes outputs other than the offering party's positions and grants.
     pub fn check(&self, context: &Context) -> Result<Party, SwapFault> {
         if (self.cluster, self.group) != (context.identity.cluster, context.identity.group) {
             return Err(SwapFault::NotAsAgreed("the offer is for another ledger"));
@@ -151,11 +155,13 @@ impl SwapOffer {
         Ok(other)
     }
 
-    /// For the party that accepts: the transaction with both shares, checked and ready for its signature. `agreed` are the terms
-    /// that it wants. The context gives the ledger and the nonce. The caller judges [`Self::valid_until`].
+    /// Builds and checks the transaction with both shares, ready for the accepting party to sign. `agreed` holds the
+    /// terms that this party expects, and `context` supplies the ledger and the nonce. The caller must check that
+    /// [`Self::valid_until`] is acceptable.
     ///
     /// # Errors
-    /// If the offer has other terms or is for another party, or the transaction would do anything else than settle them.
+    /// If the offer has different terms or is addressed to another party, or the transaction would do anything other
+    /// than settle the terms.
     pub fn complete(&self, context: &Context, agreed: &Terms, share: &SwapShare) -> Result<Prepared, SwapFault> {
         self.check_for(context, agreed, &share.party)?;
         let mut transaction = TransactionBuilder::new(Context { valid_until: self.valid_until, ..*context });
@@ -182,11 +188,13 @@ impl SwapOffer {
         Ok(())
     }
 
-    /// For the party that made this offer: the accepted transaction, checked and ready for the last signature. The offer must
-    /// be the party's own copy, not one that came back with the acceptance. Also call [`crate::Client::check_acceptance`].
+    /// Verifies an acceptance of this offer, and returns the transaction for the offering party to sign. The offer must
+    /// be that party's own copy, not a copy returned with the acceptance. Also call
+    /// [`crate::Client::check_acceptance`].
     ///
     /// # Errors
-    /// If the transaction does anything else than settle the offer's terms out of its share, or the signature is false.
+    /// If the transaction does anything other than settle the offer's terms from the offered funds, or the
+    /// counterparty's signature is invalid.
     pub fn verify(&self, context: &Context, acceptance: &SwapAcceptance) -> Result<Prepared, SwapFault> {
         let other = self.check(context)?;
         check::before_signing(&acceptance.body, self, &self.share)?;
@@ -196,10 +204,10 @@ impl SwapOffer {
 }
 
 impl SwapAcceptance {
-    /// The acceptance by `party`, which has signed what [`SwapOffer::complete`] returned.
+    /// Creates an acceptance from the transaction that [`SwapOffer::complete`] returned, after `party` has signed it.
     ///
     /// # Errors
-    /// If it has not.
+    /// If `party` has not signed the transaction.
     pub fn new(signed: &Prepared, party: &Party) -> Result<Self, SignatureFault> {
         let authorization =
             signed.authorization_of(party).cloned().ok_or_else(|| SignatureFault::Missing(vec![*party]))?;
@@ -239,13 +247,14 @@ impl SwapAcceptance {
         SwapOffer::new(&context, terms.clone(), share)?.verify(&context, self)
     }
 
-    /// The transaction in which the swap happens, if it does.
+    /// The id of the transaction that settles the swap if it commits.
     #[must_use]
     pub fn transaction(&self) -> TransactionId {
         self.body.id()
     }
 
-    /// The token with which [`crate::Client::resolve`] waits for the outcome. It never sends the transaction.
+    /// Returns a token with which [`crate::Client::resolve`] waits for the swap's outcome. Resolving this token never
+    /// submits the transaction.
     #[must_use]
     pub fn unresolved(&self) -> Unresolved {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); self.body.signers.len()];
@@ -260,7 +269,7 @@ impl SwapAcceptance {
     }
 }
 
-/// The only party of the terms besides this one.
+/// Returns the counterparty of `party`. Fails unless the terms are between `party` and exactly one other party.
 pub(crate) fn other_party(terms: &Terms, party: &Party) -> Result<Party, SwapFault> {
     let mut others = terms.parties();
     match (others.remove(party), others.pop_first()) {

@@ -1,13 +1,15 @@
-//! Text that people compare by eye: references, and names of parties.
+//! Unicode normalisation of references and party names, so that strings that look identical compare as equal.
 //!
 //! ```text
 //! as written ─► tidy: invisible characters, blanks, dashes, widths, accents ─► plain: also letters that look alike
 //! ```
 //! Invariants:
-//! 1. Texts that people cannot tell apart have one plain form. Letter case, `O` and `0`, and `l` and `1` stay different.
-//! 2. A plain form is its own plain form, and printable ASCII with single spaces is plain.
+//! 1. Visually indistinguishable strings have the same normalised form, called the *plain form*. Letter case, `O` and
+//!    `0`, and `l` and `1` remain distinct.
+//! 2. Normalisation is idempotent, and leaves printable ASCII with single spaces unchanged.
 //!
-//! Plain forms are stored on the ledger. If one ever changes, the old one has to be looked for as an earlier form.
+//! Plain forms are stored on the ledger. If the normalisation rules ever change, lookups must also try the old result
+//! as an earlier form.
 
 mod characters;
 mod letters;
@@ -21,7 +23,7 @@ use unicode_normalization::char::decompose_compatible;
 use characters::{is_blank, is_invisible, is_unreadable, is_variant, joiner_shows, typed_sign};
 pub use reference::{ReferenceFault, ReferenceForms};
 
-/// The one form of all texts that look like this one.
+/// Returns the normalised (plain) form of `text`, which is the same for all strings that look alike.
 #[must_use]
 pub fn plain_text(text: &str) -> Cow<'_, str> {
     match tidy_text(text) {
@@ -30,13 +32,14 @@ pub fn plain_text(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Whether people cannot tell two texts apart.
+/// Returns whether two strings are visually indistinguishable, meaning that their normalised forms are equal.
 #[must_use]
 pub fn look_alike(one: &str, other: &str) -> bool {
     one == other || plain_text(one) == plain_text(other)
 }
 
-/// The text for showing to people. A character that cannot be seen, or turns others round, is written as `<U+202E>`.
+/// Escapes `text` for display. Invisible characters and text direction controls are written as code points, such as
+/// `<U+202E>`.
 #[must_use]
 pub fn visible_text(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
@@ -55,13 +58,14 @@ pub fn visible_text(text: &str) -> Cow<'_, str> {
     shown.into()
 }
 
-/// [`visible_text`] between quotation marks, which the text cannot close.
+/// Returns [`visible_text`] in double quotes, with embedded quotes and backslashes escaped.
 #[must_use]
 pub fn quoted_text(text: &str) -> String {
     format!("\"{}\"", visible_text(text).replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// The text as a keyboard would have typed it, in the scripts in which it was written.
+/// Normalises whitespace, invisible characters, punctuation, character widths and accents to what a keyboard would
+/// produce. Letters stay in their original scripts.
 pub(crate) fn tidy_text(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && !text.contains("  ") {
         return text.trim().into();
@@ -80,18 +84,19 @@ pub(crate) fn tidy_text(text: &str) -> Cow<'_, str> {
         if is_blank(character) {
             tidy.extend((!tidy.is_empty() && !tidy.ends_with(' ')).then_some(' '));
         } else if character == '\u{307}' && tidy.ends_with('i') {
-            // the lower case of `İ` adds a dot to that of the `i`
+            // drop the redundant combining dot that lower-casing `İ` adds after the `i`
         } else if !is_invisible(character) || joiner_shows(&tidy, character, expanded.get(at + 1).copied()) {
             tidy.push(typed_sign(character, tidy.chars().next_back()));
         }
     }
     let mut tidy: Vec<char> = tidy.trim_end().nfd().collect();
-    // the second of two equal accents is drawn over the first
+    // remove duplicate accents, which are rendered on top of each other
     tidy.dedup_by(|one, other| one == other && matches!(*one, '\u{300}'..='\u{36f}'));
     tidy.into_iter().nfc().collect::<String>().into()
 }
 
-/// The first character for which a text is refused, and why: nobody can say what it looks like, or what it stands for.
+/// Describes the first character that makes `text` unacceptable, with the reason. Such a character is unprintable,
+/// overrides the text direction, results from an encoding error, or imitates a Latin letter or digit.
 pub(crate) fn doubtful_character(text: &str) -> Option<String> {
     let doubt = |character: char| match character {
         '\u{202d}' | '\u{202e}' => Some("which overrides the text direction"),

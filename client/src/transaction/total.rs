@@ -5,7 +5,7 @@ use std::fmt;
 use ledger::Quantity;
 use ledger::books::MinorUnits;
 
-/// A sum of quantities, written as its minor units.
+/// An exact sum of quantities, displayed in minor units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Total(MinorUnits);
 

@@ -1,5 +1,6 @@
-//! Verification without trusting any single node: the checker replays the ledger's whole history with all its signatures, the end
-//! is compared with a head that trusted nodes signed, and every attestation with the evidence that it is about. No solver is needed.
+//! Audits, which verify a ledger without trusting any single node. The checker replays the whole history and verifies
+//! all signatures. The final state is compared with a head that trusted nodes signed, and each attestation is compared
+//! with the evidence that it covers. No solver is needed.
 
 mod attestations;
 mod evidence;
@@ -39,7 +40,7 @@ pub struct AuditOptions {
     pub nodes: TrustedNodes,
     /// The provers whose attestations count.
     pub provers: Vec<Party>,
-    /// How many of them have to agree about a batch.
+    /// The number of trusted provers that must attest each batch.
     pub required: usize,
     /// The first batch that has to be attested, counted from 1.
     pub first_batch: u64,
@@ -50,29 +51,29 @@ pub struct AuditOptions {
 /// The report of an audit.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Audit {
-    /// Batches that were replayed.
+    /// The number of replayed batches.
     pub batches: u64,
-    /// Transactions in them.
+    /// The number of transactions in the replayed batches.
     pub transactions: u64,
     /// Whether enough trusted nodes signed a head that contains the end of the replay.
     pub signed: bool,
-    /// Attestations of trusted provers with valid signatures.
+    /// The number of validly signed attestations from trusted provers.
     pub attestations: u64,
-    /// Batches of the range that enough provers proved, about exactly the evidence that was replayed.
+    /// The number of batches in the range for which enough provers proved exactly the replayed evidence.
     pub attested_batches: u64,
-    /// Transactions in them.
+    /// The number of transactions in the attested batches.
     pub attested_transactions: u64,
-    /// Batches of the range that lack enough attestations.
+    /// The number of batches in the range that have too few attestations.
     pub missing_batches: u64,
-    /// Attestations with the verdict "refuted", including superseded ones.
+    /// The number of attestations with the verdict "refuted", including superseded attestations.
     pub refuted: u64,
-    /// Attestations with the verdict "inconclusive", including superseded ones.
+    /// The number of attestations with the verdict "inconclusive", including superseded attestations.
     pub inconclusive: u64,
-    /// The cost of the proofs according to the provers, added up.
+    /// The total cost of the proofs, as reported by the provers.
     pub statistics: ProofStatistics,
     /// Log times of the replayed batches, by batch number.
     pub log_times: BTreeMap<u64, LogTime>,
-    /// Everything that is wrong with signatures and attestations, in words.
+    /// A description of each problem found in signatures and attestations.
     pub problems: Vec<String>,
 }
 
@@ -80,29 +81,30 @@ pub struct Audit {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum AuditStart {
-    /// With the first batch.
+    /// Start at the ledger's first batch.
     Genesis,
-    /// After the last batch of this replay, as [`Client::audit`] does.
+    /// Start after the last batch of this prover checkpoint, as [`Client::audit`] does.
     Copy(Replay),
-    /// After an audit that ended with this replay, as [`Client::resume_audit`] does.
+    /// Continue an earlier audit that ended with this replay state, as [`Client::resume_audit`] does.
     Resume(Replay),
 }
 
-/// All that an audit has found.
+/// The complete findings of an audit.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct AuditReport {
-    /// The counts and problems.
+    /// The audit's summary counts and list of problems.
     pub audit: Audit,
     /// The replay at the audit's end.
     pub replay: Replay,
     /// The head, signed by enough trusted nodes, that contains the end of the replay; `None` unless [`Audit::signed`].
     pub head: Option<SignedHead>,
-    /// The signatures that the audit verified itself: all of the replayed transactions.
+    /// The number of signatures that the audit verified, which is every signature of the replayed transactions.
     pub signatures: u64,
-    /// The attested batches for which enough attestations cover signatures.
+    /// The number of attested batches for which enough attestations also cover the transactions' signatures.
     pub batches_attested_with_signatures: u64,
-    /// The first lie of each node that other nodes made good. These are not among the audit's problems.
+    /// The first instance of false data from each node, where other nodes supplied the correct data. These are not
+    /// listed in the audit's problems.
     pub lies: Vec<NodeLie>,
     /// The REFUTED and INCONCLUSIVE verdicts that no longer count: the audit replayed their batches, enough trusted provers
     /// proved those, and the key that signed the verdict was removed. That key need not be trusted.
@@ -110,8 +112,8 @@ pub struct AuditReport {
     /// The REFUTED and INCONCLUSIVE verdicts that are neither superseded nor among the audit's problems, because their prover
     /// is not trusted or their batches were not replayed.
     pub unresolved: Vec<UnprovedVerdict>,
-    /// The replayed transactions whose signers included a head that the replay found earlier in the log. That they were
-    /// ordered after this head rests on the clients' signatures, not on a node's claim.
+    /// The number of replayed transactions whose signers included a head that the replay found earlier in the log. The
+    /// clients' signatures, rather than a node's claim, prove that these transactions were sequenced after that head.
     pub client_ordered_transactions: u64,
     /// The batches that [`Audit::missing_batches`] counts.
     #[doc(hidden)]
@@ -121,15 +123,15 @@ pub struct AuditReport {
     pub changes: Vec<BatchRecord>,
 }
 
-/// Something false that a node served.
+/// A Byzantine fault: false data that a node served during an audit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeLie {
     /// The node's address.
     pub endpoint: String,
-    /// The batch concerned.
+    /// The batch for which the node served false data.
     pub batch: u64,
-    /// The lie, in words.
+    /// A description of the false data.
     pub what: String,
 }
 
@@ -142,7 +144,7 @@ impl fmt::Display for NodeLie {
 /// Why an audit could not be completed.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditFault {
-    /// No node provided what is needed, or a wrong batch may be the doing of the one node that served it.
+    /// No node provided the required data, or an invalid batch came from only one node, which may itself be faulty.
     #[error(transparent)]
     Problem(#[from] Problem),
     /// A batch's record contradicts itself.
@@ -150,7 +152,7 @@ pub enum AuditFault {
     Record {
         /// The number of the batch.
         batch: u64,
-        /// The part of the record that does not fit.
+        /// The inconsistency in the record.
         source: TestimonyFault,
     },
     /// The replay contradicts what the record claims about a batch.
@@ -158,20 +160,21 @@ pub enum AuditFault {
     Refuted {
         /// The number of the batch.
         batch: u64,
-        /// The finding, in detail.
+        /// The details of the contradiction that the replay found.
         finding: Box<Finding>,
     },
 }
 
 /// Provers whose keys were removed, each with the batch that removed it, according to the replayed batches.
 ///
-/// From that batch on, nodes discard whatever such a key signs. So an attestation by it about a later batch has never been
-/// in the ledger, and may be a forgery by whoever has the key now. Its attestations about earlier batches stay valid.
+/// From the batch that removes a prover, nodes discard everything that its key signs. An attestation of a later batch
+/// by that key was therefore never on the ledger, and may be forged by the key's current holder. Its attestations of
+/// earlier batches remain valid.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DismissedProvers(BTreeMap<Party, u64>);
 
 impl DismissedProvers {
-    /// Applies a batch's change of the configuration. Batches have to come in order.
+    /// Records the provers that a batch's configuration change adds or removes. Batches must be passed in order.
     pub fn take(&mut self, record: &BatchRecord) {
         let changes = record.change.iter().flat_map(ledger::governance::plain_changes);
         for change in changes {
@@ -185,10 +188,10 @@ impl DismissedProvers {
         }
     }
 
-    /// Checks that the ledger can have accepted this attestation.
+    /// Checks that the attestation's prover had not been removed by the last batch that the attestation covers.
     ///
     /// # Errors
-    /// The reason why it cannot, in words.
+    /// A description of the conflict, if the prover had already been removed.
     pub fn permit(&self, attestation: &Attestation) -> Result<(), String> {
         let last = attestation.findings.statement.last_batch;
         match self.0.get(&attestation.prover) {
@@ -203,36 +206,37 @@ impl DismissedProvers {
 /// A batch that was replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replayed {
-    /// The hash of its evidence, which attestations name.
+    /// The hash of the batch's evidence, as it appears in attestations.
     pub evidence: Hash,
     /// The frontier before the batch.
     pub before: Frontier,
     /// The frontier after the batch.
     pub after: Frontier,
-    /// The number of its transactions.
+    /// The number of transactions in the batch.
     pub transactions: u64,
 }
 
 /// Replays the record of the batch that follows the replay's frontier, and verifies its signatures.
 ///
 /// # Errors
-/// If the record is not the result of a serial execution, or has a false signature.
+/// If the record is not the result of a serial execution, or has an invalid signature.
 #[expect(clippy::missing_panics_doc, reason = "one record has one result")]
 pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
     replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, Undo::Never)
         .map(|(replayed, _)| replayed)
 }
 
-/// Whether a replay has to be where it was after a batch that is refuted.
+/// Whether a refuted batch must leave the replay state unchanged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Undo {
-    /// It may have passed some chunks of the batch.
+    /// A refuted batch may leave some of its chunks applied to the replay.
     Never,
-    /// A large batch is collected twice for that.
+    /// A refuted batch leaves the replay unchanged. This requires collecting the evidence of a large batch twice.
     OnFault,
 }
 
-/// Also returns the number of transactions whose signed head the replay confirmed.
+/// Replays a batch whose signatures have been screened. Returns the result, and the number of transactions whose signed
+/// head the replay confirmed.
 fn replay_screened(
     record: &BatchRecord,
     screened: Result<Screened, TestimonyFault>,
@@ -267,11 +271,11 @@ fn replay_screened(
     Ok((replayed, u64::try_from(client_ordered.count()).unwrap_or(u64::MAX)))
 }
 
-/// Checks that an attestation has the verdict "proved" about exactly the evidence that was replayed. If it starts before
-/// the replayed batches, only the rest of it is compared.
+/// Checks that an attestation has the verdict "proved" for exactly the replayed evidence. Any batches that it covers
+/// before the replayed range are not compared.
 ///
 /// # Errors
-/// The difference, in words.
+/// A description of the mismatch between the attestation and the replay.
 pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) -> Result<(), String> {
     let statement = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() {
@@ -301,14 +305,15 @@ fn invalid_range(batches: std::ops::RangeInclusive<u64>, first_replayed: u64, ne
 }
 
 impl Client {
-    /// Replays the ledger and verifies the attestations of a range of batches. Returns the report, and the replay at its end.
-    /// Starts with the first batch, or after the last one that `start` has replayed. A replay that does not know the whole past
-    /// takes missing state from the evidence of each batch. Trusted provers vouch for that evidence; without them, it is
-    /// believed. Calls `seen` with every record that was accepted, and the number of the last batch.
+    /// Replays the ledger and verifies the attestations of a range of batches. Returns the report and the final replay
+    /// state. Starts at the first batch, or after the last batch that `start` has replayed. A replay without the full
+    /// history takes missing state from each batch's evidence. Attestations of trusted provers confirm that evidence;
+    /// without them, it is accepted unverified. Calls `on_batch` with every accepted record and the number of the
+    /// audit's last batch.
     ///
     /// # Errors
-    /// If no node provides what is needed, or a batch is refuted. Faults of attestations and signatures are in the report
-    /// instead.
+    /// If no node provides the required data, or a batch is refuted. Problems with attestations and signatures are
+    /// listed in the report instead.
     pub async fn audit(
         &self,
         options: &AuditOptions,
@@ -319,12 +324,12 @@ impl Client {
         Ok((report.audit, report.replay))
     }
 
-    /// Continues an audit that ended with the replay `start`, at a cost that does not grow with history. Unlike [`Self::audit`], it skips
-    /// the attestations that were ordered before any about the last batch of `start`, so it finds no fault among those. If no batch
-    /// is new, it checks that the ledger still ends where `start` does.
+    /// Continues an audit that ended with the replay `start`, at a cost that does not grow with the history. Unlike
+    /// [`Self::audit`], this method does not check the attestations that precede the first attestation of the last
+    /// batch of `start`. If there are no new batches, it checks that the ledger still ends where `start` does.
     ///
     /// # Errors
-    /// As [`Self::audit`].
+    /// Fails for the same reasons as [`Self::audit`].
     pub async fn resume_audit(
         &self,
         options: &AuditOptions,
@@ -335,10 +340,11 @@ impl Client {
         Ok((report.audit, report.replay))
     }
 
-    /// Like [`Self::audit`] or [`Self::resume_audit`], and also says what is known about signatures, and which nodes lied.
+    /// Runs an audit like [`Self::audit`] or [`Self::resume_audit`], and also reports signature coverage and the nodes
+    /// that served false data.
     ///
     /// # Errors
-    /// As [`Self::audit`].
+    /// Fails for the same reasons as [`Self::audit`].
     pub async fn audit_report(
         &self,
         options: &AuditOptions,
@@ -348,7 +354,8 @@ impl Client {
         self.audit_trusting(None, options, start, seen).await
     }
 
-    /// With a trust, the ledger ends with its newest head, and provers count as it says.
+    /// Runs an audit. If `trust` is given, its newest head marks the end of the ledger, and it determines which provers
+    /// are trusted in each epoch.
     pub(crate) async fn audit_trusting(
         &self,
         trust: Option<&Trust>,
@@ -362,7 +369,7 @@ impl Client {
             AuditStart::Genesis => (Replay::genesis(head.cluster, head.group, self.nonce()), None),
             AuditStart::Copy(replay) => (replay, None),
             AuditStart::Resume(replay) => {
-                // all are read if that batch is pruned, or not attested
+                // read all attestations if the replay's last batch is pruned or not attested
                 let last = self.attestations_of(replay.frontier().batch).await.unwrap_or_default();
                 (replay, Some(last.iter().map(|found| found.number).min().unwrap_or(1)))
             }
@@ -430,8 +437,8 @@ impl Client {
         }
     }
 
-    /// The head up to which the ledger goes: the median of the nodes' answers, so that no single one shortens or stalls the
-    /// audit, or a later head that trusted nodes signed.
+    /// Determines the ledger's latest head. Uses the median of the nodes' responses, so that no single node can shorten
+    /// or stall the audit, unless trusted nodes signed a later head.
     async fn newest_head(&self, options: &AuditOptions) -> Result<Head, Problem> {
         let first = self.at_any_node(|| self.head(Consistency::Linearizable), |_| true).await?;
         let mut heads = self.heads_of_others(self.endpoint_in_use()).await;
@@ -440,24 +447,24 @@ impl Client {
         let votes = |signed: &&SignedHead| heads.iter().filter(|other| other.head.group == signed.head.group).count();
         let group = heads.iter().max_by_key(votes).map(|signed| signed.head.group);
         heads.retain(|signed| Some(signed.head.group) == group);
-        // a range with a given end needs no more than a node that has it
+        // if the range has an explicit end, any node's head that covers the range is enough
         let is_covered = |last: u64| (options.first_batch..=first.head.batch).contains(&last);
         if options.last_batch.is_some_and(is_covered) && heads.contains(&first) {
             return Ok(first.head);
         }
-        // among equals, one that trusted nodes signed comes last
+        // among heads of the same batch, sort those signed by trusted nodes last
         heads.sort_by_cached_key(|signed| (signed.head.batch, options.nodes.signed(signed)));
         let later = heads.get(heads.len() / 2..).unwrap_or_default();
         Ok(later.iter().rfind(|signed| options.nodes.signed(signed)).or(later.first()).unwrap_or(&first).head)
     }
 
-    /// Asks one node after another until an answer is good. Returns the first answer if none is.
+    /// Sends a request to each node in turn until a response is acceptable. Returns the first response if none is.
     async fn at_any_node<T, F>(&self, ask: impl Fn() -> F, is_good: impl Fn(&T) -> bool) -> Result<T, Problem>
     where
         F: Future<Output = Result<T, Problem>>,
     {
         let first = ask().await;
-        // a call that ends with such a problem has been at the other nodes
+        // a call that fails with `Retry::Elsewhere` has already tried the other nodes
         let is_final = |problem: &Problem| problem.retry() == Retry::Elsewhere;
         if first.as_ref().map_or_else(is_final, &is_good) {
             return first;
@@ -473,7 +480,8 @@ impl Client {
         first
     }
 
-    /// A head that enough trusted nodes signed, if it continues this frontier.
+    /// Returns a head that enough trusted nodes signed and whose log contains the frontier `end`, or `None` if there is
+    /// no such head.
     async fn covering_head(
         &self,
         options: &AuditOptions,
@@ -481,7 +489,7 @@ impl Client {
         end: &Frontier,
         problems: &mut Vec<String>,
     ) -> Result<Option<SignedHead>, Problem> {
-        // a new head gets its signatures a moment later, so this one may still lack some
+        // signatures are collected shortly after a head is created, so this head may not have enough yet
         let signed = match known {
             Some(known) => known.clone(),
             None => self.at_any_node(|| self.head(Consistency::Local), |_| true).await?,

@@ -23,20 +23,20 @@ pub struct TrustedNodes {
     pub cluster: ClusterId,
     /// The public keys of the nodes.
     pub keys: Vec<Party>,
-    /// How many of them must have signed; at least one.
+    /// The number of trusted nodes that must sign a head, which is at least one.
     pub required: usize,
 }
 
 impl TrustedNodes {
-    /// Takes the keys that the cluster itself names: trust on first use. Keep them: they can be written and parsed as one
-    /// line of text.
+    /// Trusts the node keys that the cluster itself reports (trust on first use). Store the result for later use: it
+    /// can be formatted and parsed as one line of text.
     #[must_use]
     pub fn named_by(cluster: &Cluster, required: usize) -> Self {
         let keys = cluster.members.iter().filter_map(|member| member.key).collect();
         Self { cluster: cluster.identity.cluster, keys, required: required.max(1) }
     }
 
-    /// Whether enough of the trusted nodes signed this head, and it is of their ledger.
+    /// Returns whether the head belongs to the trusted ledger and is signed by enough trusted nodes.
     #[must_use]
     pub fn signed(&self, head: &SignedHead) -> bool {
         head.head.cluster == self.cluster && head.signers_among(&self.keys) >= self.required.max(1)
@@ -51,7 +51,7 @@ impl fmt::Display for TrustedNodes {
     }
 }
 
-/// A text that does not describe trusted nodes.
+/// The error returned when a string cannot be parsed as [`TrustedNodes`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected a cluster id in hexadecimal, the number of required signatures, and the node keys: {0}")]
 pub struct TrustedNodesSyntax(String);
@@ -77,26 +77,26 @@ impl FromStr for TrustedNodes {
 /// Why a head was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum HeadFault {
-    /// No node answered, so nothing was verified.
+    /// No node responded, so nothing was verified.
     #[error(transparent)]
     Problem(#[from] Problem),
     /// The head is not signed by enough trusted nodes of this ledger.
     #[error("too few trusted nodes of this ledger signed the head of batch {}", .0.head.batch)]
     Untrusted(Box<SignedHead>),
-    /// Two signed heads contradict each other: the ledger forked or was rolled back. Keep both: they are the evidence.
+    /// Two signed heads contradict each other, so the ledger forked or was rolled back. Retain both heads as evidence.
     #[error("the ledger forked: the heads of batches {} and {} contradict each other", .0.0.head.batch, .0.1.head.batch)]
     Forked(Box<(SignedHead, SignedHead)>),
-    /// No valid proof connects the heads. The node that answered is at fault, or the ledger forked.
+    /// No valid consistency proof connects the heads. Either the responding node is faulty, or the ledger forked.
     #[error("no proof connects the heads of batches {} and {}: {fault}", .heads.0.head.batch, .heads.1.head.batch)]
     Unconnected {
         /// The older and the newer head.
         heads: Box<(SignedHead, SignedHead)>,
-        /// The defect of the proof.
+        /// The reason why the consistency proof is invalid.
         fault: ProofFault,
     },
 }
 
-/// The last head that a client verified.
+/// Tracks the newest verified head, and checks that every other head is consistent with it.
 #[derive(Debug, Clone)]
 pub struct HeadTracker {
     trusted: TrustedNodes,
@@ -147,15 +147,15 @@ impl HeadTracker {
     /// Fetches the newest head and verifies that it continues the last one.
     ///
     /// # Errors
-    /// If it does not continue the last one, or cannot be verified.
+    /// If the new head does not extend the last verified head, or cannot be verified.
     #[compiled_once]
     pub async fn advance(&mut self, client: &Client) -> Result<Head, HeadFault> {
         let head = client.head(Consistency::Linearizable).await?;
         self.observe(client, head).await
     }
 
-    /// Verifies any signed head, such as that of a receipt or one from another party, against the last one. It may be older
-    /// or newer. Keeps the newer of the two.
+    /// Verifies that a signed head, for example from a receipt or another party, is consistent with the last verified
+    /// head. Either head may be the newer, and the tracker retains the newer head.
     ///
     /// # Errors
     /// If the heads contradict each other, or cannot be verified.

@@ -1,9 +1,11 @@
-//! Proofs that can be taken away: a transaction, its receipt, and the attestations of its batch, all checked offline.
+//! Self-contained proofs that can be verified offline: a transaction, its receipt, and the attestations of its batch.
 //!
-//! A receipt shows that nodes signed a log with this outcome. An attestation shows that a prover found a log to be the result of one
-//! serial execution. A consistency proof shows that the shorter of the two logs is the beginning of the longer one.
+//! A receipt shows that nodes signed a log that contains the outcome. An attestation shows that a prover found a log to
+//! be the result of one serial execution. A consistency proof shows that the shorter of the two logs is a prefix of the
+//! longer.
 //!
-//! Deliberately absent: the evidence. Whoever trusts no prover replays the ledger ([`crate::Client::audit`]).
+//! Proofs deliberately omit the batch evidence. A verifier that trusts no prover must replay the ledger with
+//! [`crate::Client::audit`].
 
 mod policies;
 
@@ -27,16 +29,17 @@ use crate::verification::heads::TrustedNodes;
 
 pub(crate) use policies::TrustedPolicies;
 
-/// The transactions of one settlement with their proofs, oldest first. Encodings get new variants, never changes.
+/// The transactions of one settlement with their proofs, oldest first. A new encoding is added as a new variant, and
+/// existing variants never change.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[non_exhaustive]
 pub enum SettlementProof {
-    /// The first encoding.
+    /// Version 1 of the encoding.
     V1(Vec<TransactionProof>),
 }
 
 impl SettlementProof {
-    /// The proofs of its transactions.
+    /// The proofs of the settlement's transactions.
     #[must_use]
     pub fn transactions(&self) -> &[TransactionProof] {
         let Self::V1(transactions) = self;
@@ -44,18 +47,19 @@ impl SettlementProof {
     }
 }
 
-/// What nodes and provers have signed about a transaction. It proves nothing before [`Self::verify`].
+/// A transaction with its receipt and attestations. The content is untrusted until [`Self::verify`] succeeds.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TransactionProof {
     /// The transaction's canonical bytes.
     pub transaction: Vec<u8>,
-    /// Its outcome in a signed log.
+    /// The receipt that proves the transaction's outcome.
     pub receipt: Receipt,
-    /// The attestations of its batch, each with the consistency proof between its log and the receipt's.
+    /// The attestations of the transaction's batch, each with a consistency proof between the attested log and the
+    /// receipt's log.
     pub attestations: Vec<(Attestation, Vec<Hash>)>,
 }
 
-/// A transaction whose receipt holds.
+/// A transaction whose proof has been verified.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ProvedTransaction {
@@ -67,34 +71,36 @@ pub struct ProvedTransaction {
     pub provers: BTreeSet<Party>,
 }
 
-/// Why a proof does not hold.
+/// The reason why a proof is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidProof {
-    /// The nodes' part does not hold.
+    /// The receipt is invalid.
     #[error(transparent)]
     Receipt(#[from] ledger::receipt::ReceiptFault),
-    /// The bytes are not those that the receipt is about.
+    /// The transaction in the proof is not the transaction that the receipt proves.
     #[error("the transaction is not the one that the receipt proves")]
     OtherTransaction,
-    /// The proof lacks the signature of one of the transaction's signers.
+    /// A signature of one of the transaction's signers is missing or invalid.
     #[error("the transaction does not have the signatures of its signers")]
     Unsigned,
-    /// An attestation does not hold, or a trusted prover refutes the batch.
+    /// An attestation is invalid, or a trusted prover refutes the batch.
     #[error("the attestation of prover {prover} is invalid: {why}")]
     Attestation {
-        /// The prover that it names.
+        /// The prover named in the attestation.
         prover: Party,
-        /// What is wrong with it.
+        /// The reason why the attestation is invalid.
         why: String,
     },
-    /// A signature of the head is false, whether or not enough others hold.
+    /// This node's signature on the head is invalid. The proof fails even if enough other signatures are valid.
     #[error("the signature of node {0} is invalid")]
     NodeSignature(Party),
-    /// The transaction should never have been ordered, as if a payer is not among its signers.
+    /// The transaction fails stateless validation, for example because a payer is not among its signers, so it should
+    /// never have been sequenced.
     #[error("the log contains a transaction that fails stateless validation, so a validator is faulty: {0}")]
     BrokenRule(Rejection),
-    /// No statement by enough trusted nodes shows a policy of this party that the transaction's keys satisfy.
+    /// The proof has no policy statement, signed by enough trusted nodes, that authorises the keys that signed for this
+    /// party.
     #[error(
         "the proof does not show that the keys which signed for {} satisfied its signing policy at that time: download it \
          again from a current node, desk or wallet",
@@ -110,13 +116,14 @@ impl TransactionProof {
     /// Checks the receipt, the transaction, every signature, and the attestations of these provers. The caller decides how many provers are enough.
     ///
     /// # Errors
-    /// If too few trusted nodes have signed, or any signature, or an attestation of a trusted prover does not hold.
+    /// If too few trusted nodes have signed, any signature is invalid, or a trusted prover's attestation is invalid.
     /// Also fails if a signer has a signing policy, which requires [`Self::verify_with_policies`].
     pub fn verify(&self, nodes: &TrustedNodes, provers: &[Party]) -> Result<ProvedTransaction, InvalidProof> {
         self.verify_with_policies(nodes, provers, &[])
     }
 
-    /// As [`Self::verify`], with the result of [`Client::policy_statements`].
+    /// Verifies the proof like [`Self::verify`], and checks signing policies against the `statements` from
+    /// [`Client::policy_statements`].
     ///
     /// # Errors
     /// As [`Self::verify`], or if the statements do not show that the transaction's keys satisfied its signers' policies.
@@ -176,7 +183,7 @@ pub(crate) fn checked_receipt(receipt: &Receipt, nodes: &TrustedNodes) -> Result
     Ok(checked_signers(&receipt.head)?.iter().filter(|node| nodes.keys.contains(node)).count())
 }
 
-/// The nodes that signed a head, if every one of its signatures holds.
+/// Verifies every signature on a head, and returns the nodes that signed.
 pub(crate) fn checked_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, InvalidProof> {
     let signer = |signature: &HeadSignature| {
         let alone = SignedHead { head: signed.head, signatures: vec![*signature] };
@@ -186,7 +193,7 @@ pub(crate) fn checked_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, In
     signed.signatures.iter().map(signer).collect()
 }
 
-/// Decodes the transaction that a receipt is about, and checks it.
+/// Decodes a transaction, checks that it matches the receipt, and validates it.
 pub(crate) fn checked_transaction(
     bytes: &[u8],
     receipt: &Receipt,
@@ -197,7 +204,8 @@ pub(crate) fn checked_transaction(
     checked_alone(&received, &receipt.head.head, policies, Some(receipt.record.sequence)).map(|()| received)
 }
 
-/// Checks the signatures, the signers' policies at position `at`, and the stateless rules, which require every payer to sign.
+/// Checks a transaction's signatures, its signers' policies at `log_position`, and the stateless rules, which require
+/// every payer to sign.
 pub(crate) fn checked_alone(
     received: &ReceivedTransaction,
     head: &Head,
@@ -213,7 +221,7 @@ pub(crate) fn checked_alone(
     policies.check(received, at)
 }
 
-/// Size and root of both logs, the shorter one first.
+/// Returns the size and Merkle root of the attested log and of the receipt's log, shorter log first.
 fn logs(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
     let (attested, head) = (&attestation.findings.statement.after, &receipt.head.head);
     let mut logs = [(attested.next, attested.log_root), (head.size, head.log_root)];
@@ -226,7 +234,7 @@ impl Client {
     /// omitted once its key has been removed and another prover has proved the batch.
     ///
     /// # Errors
-    /// If no node answers in time, or the transaction has not been ordered or was pruned.
+    /// If no node responds in time, or the transaction has not been sequenced or was pruned.
     #[compiled_once]
     pub async fn transaction_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
         self.collect_proof(transaction, true).await
@@ -235,7 +243,7 @@ impl Client {
     /// As [`Self::transaction_proof`], without attestations, which saves a linearizable read.
     ///
     /// # Errors
-    /// As [`Self::transaction_proof`].
+    /// Fails for the same reasons as [`Self::transaction_proof`].
     #[compiled_once]
     pub async fn unattested_proof(&self, transaction: &TransactionId) -> Result<TransactionProof, Problem> {
         self.collect_proof(transaction, false).await
@@ -261,8 +269,9 @@ impl Client {
         self.without_superseded(TransactionProof { transaction: bytes.to_vec(), receipt, attestations }).await
     }
 
-    /// An offline verifier cannot replay the batch, so it refuses any proof that includes a trusted key's refutation. It still
-    /// requires its own number of trusted provers among the remaining attestations.
+    /// Removes the unproved attestations of removed provers, provided that another attestation proves the batch. An
+    /// offline verifier cannot replay the batch, so it refuses any proof that includes a trusted key's refutation. The
+    /// verifier still requires its own number of trusted provers among the remaining attestations.
     ///
     /// # Errors
     /// If no node responds in time.

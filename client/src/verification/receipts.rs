@@ -1,4 +1,5 @@
-//! A folder of receipts: one file per transaction, named by its identifier, readable by any verifier.
+//! A directory of receipts, with one file per transaction. Each file is named after its transaction id, and any
+//! verifier can read it.
 
 use std::fs;
 use std::io;
@@ -11,7 +12,7 @@ use ledger::{Receipt, TransactionId};
 /// The extension of receipt files.
 const EXTENSION: &str = "receipt";
 
-/// A folder of receipts. They are proofs for anyone who trusts the nodes' keys: verify them with [`Receipt::verify`].
+/// A directory of receipts. Anyone who trusts the nodes' keys can verify the receipts with [`Receipt::verify`].
 #[derive(Debug, Clone)]
 pub struct ReceiptStore {
     folder: PathBuf,
@@ -28,19 +29,19 @@ pub enum ReceiptStoreFault {
         /// The error that the operating system reported.
         source: io::Error,
     },
-    /// A file holds something else than its name says.
+    /// A file contains the receipt of a different transaction than its name indicates.
     #[error("{path} does not contain the receipt of the transaction in its name")]
     OtherContent {
-        /// The file that holds something else.
+        /// The file that contains the wrong receipt.
         path: PathBuf,
     },
 }
 
 impl ReceiptStore {
-    /// Opens the store in this folder, and makes the folder if necessary.
+    /// Opens the store in a directory, creating the directory if necessary.
     ///
     /// # Errors
-    /// If the folder cannot be made.
+    /// If the directory cannot be created.
     pub fn open(folder: impl Into<PathBuf>) -> Result<Self, ReceiptStoreFault> {
         let folder = folder.into();
         fs::create_dir_all(&folder).map_err(|source| fault(&folder, source))?;
@@ -66,7 +67,7 @@ impl ReceiptStore {
     /// Loads the receipt of a transaction, if it is stored.
     ///
     /// # Errors
-    /// If its file cannot be read or holds something else.
+    /// If the file cannot be read, or does not contain the transaction's receipt.
     pub fn load(&self, transaction: &TransactionId) -> Result<Option<Receipt>, ReceiptStoreFault> {
         let path = self.path(transaction);
         let bytes = match fs::read(&path) {
@@ -84,7 +85,7 @@ impl ReceiptStore {
     /// The transactions whose receipts are stored, ascending.
     ///
     /// # Errors
-    /// If the folder cannot be read.
+    /// If the directory cannot be read.
     pub fn transactions(&self) -> Result<Vec<TransactionId>, ReceiptStoreFault> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.folder).map_err(|source| fault(&self.folder, source))? {

@@ -1,14 +1,14 @@
-//! Whom a member trusts: a ledger's governors, nodes and provers, and the newest head that it has seen.
+//! A participant's trust state for one ledger: the keys of its governors, nodes and provers, and the newest head seen.
 //!
-//! A [`Trust`] is made once from what the nodes say, and its [`Fingerprint`] is compared with other members'. From then on nodes are not
-//! believed. A [`TrustFile`] keeps it on disk.
+//! A [`Trust`] is initialised from the keys that the nodes report, and its [`Fingerprint`] is compared with those of
+//! other participants. After that, everything that nodes report is verified. A [`TrustFile`] stores the state on disk.
 //!
 //! Invariants:
-//! 1. Keys change only by the signatures of the present governors, or by an explicit [`Acceptance`].
-//! 2. Retired keys count only for heads that claim to be from before their retirement.
-//! 3. The newest head is replaced only by one that is proved to continue it, unless the governors have signed the restore or the period
-//!    of history that prevents that, or by an explicit [`Acceptance`].
-//! 4. While a conflict of two heads stands, nothing verifies.
+//! 1. Keys change only with the signatures of the current governors, or by an explicit [`Acceptance`].
+//! 2. Retired keys are trusted only for heads that claim to predate their retirement.
+//! 3. The newest head is replaced only by a head that is proved to extend it. The exceptions are a governor-signed
+//!    restore or retention period that makes the proof impossible, and an explicit [`Acceptance`].
+//! 4. While a conflict between two heads is unresolved, all verification fails.
 
 mod keys;
 mod fault;
@@ -35,32 +35,34 @@ pub use update::{Acceptance, Continuity, TrustUpdate};
 use history::Restore;
 use keys::RetiredKeys;
 
-/// What a member trusts of one ledger.
+/// The keys that a participant trusts for one ledger, and the heads that it has seen.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 pub struct Trust {
     name: String,
     keys: LedgerKeys,
-    /// Oldest first.
+    /// The retired node and prover keys, oldest first.
     retired: Vec<RetiredKeys>,
-    /// `None` on a ledger without governors.
+    /// The governor-signed changes applied so far, or `None` on a ledger without governors.
     followed: Option<FollowedChanges>,
     restores: Vec<Restore>,
     newest: SignedHead,
-    /// Heads that were seen offline, and that no proof connects with the newest yet. In the order in which they were seen.
+    /// Heads that were observed offline and are not yet proved consistent with the newest head, in order of
+    /// observation.
     uncompared: Vec<SignedHead>,
     conflict: Option<HeadConflict>,
-    /// Conflicts that a restore or an acceptance has ended. They are kept as evidence.
+    /// Conflicts that were resolved by a restore or an explicit acceptance. They are retained as evidence.
     past_conflicts: Vec<HeadConflict>,
 }
 
-/// The governors' changes so far, and what the last one says.
+/// The hashes of the governor-signed changes applied so far, and the settings from the latest change.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 struct FollowedChanges {
     hashes: Vec<Hash>,
     prepared_at: LogTime,
     /// The epoch that the last change began.
     epoch: u64,
-    /// The last epoch that the ledger can reach without another change: each admitted node begins one when it joins.
+    /// The highest epoch that the ledger can reach without another signed change. Each admitted node starts a new epoch
+    /// when it joins.
     epoch_max: u64,
     incarnation: [u8; 16],
     keep_history_ms: Option<u64>,
@@ -79,19 +81,19 @@ impl Trust {
         self.newest.head.cluster
     }
 
-    /// The present keys.
+    /// The currently trusted governor, node and prover keys.
     #[must_use]
     pub const fn keys(&self) -> &LedgerKeys {
         &self.keys
     }
 
-    /// The fingerprint of the ledger's name and its present keys.
+    /// The fingerprint of the ledger's name and its current keys.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.keys.fingerprint(&self.cluster())
     }
 
-    /// The number of the governors' changes that it has followed.
+    /// The number of governor-signed changes that have been applied.
     #[must_use]
     pub fn changes(&self) -> usize {
         self.change_hashes().len()
@@ -101,15 +103,17 @@ impl Trust {
         self.followed.as_ref().map_or(&[], |followed| &followed.hashes)
     }
 
-    /// Earlier nodes and provers, each with the last epoch for which they count.
+    /// The retired node and prover quorums, each with the last epoch for which they are trusted.
     pub fn retired(&self) -> impl Iterator<Item = (&Quorum, &Quorum, u64)> {
         self.retired.iter().map(|retired| (&retired.nodes, &retired.provers, retired.last_epoch))
     }
 
-    /// The nodes whose signatures count for a head. Whether enough of them have signed is left to [`TrustedNodes::signed`].
+    /// Returns the nodes that are trusted to sign this head. Use [`TrustedNodes::signed`] to check that enough of them
+    /// did.
     ///
     /// # Errors
-    /// If the head is of another ledger, was lost in a restore, or is too new for the retired keys that signed it; or if a conflict stands.
+    /// If the head belongs to another ledger, was lost in a restore, or is too new for the retired keys that signed it,
+    /// or if a conflict is unresolved.
     pub fn nodes_for(&self, signed: &SignedHead) -> Result<TrustedNodes, TrustFault> {
         self.check_ledger(&signed.head)?;
         self.refuse_conflict()?;
@@ -134,7 +138,8 @@ impl Trust {
             if retired.count_for(head) {
                 return Ok(self.nodes(&retired.nodes));
             }
-            // a part of the present nodes is too few, and not retired
+            // if the signers are a subset of the current nodes, the fault is too few signatures rather than retired
+            // keys
             if !retired.nodes.keys.is_subset(&self.keys.nodes.keys) {
                 too_new.get_or_insert(TrustFault::RetiredKeys { batch: head.batch, last_epoch: retired.last_epoch });
             }
@@ -148,7 +153,7 @@ impl Trust {
         TrustedNodes { cluster: self.cluster(), keys, required: quorum.required.into() }
     }
 
-    /// The head with the signatures that count, if there are enough.
+    /// Returns the head with only the valid signatures of trusted nodes. Fails if there are too few.
     fn with_counted_signatures(&self, signed: &SignedHead) -> Result<SignedHead, TrustFault> {
         let nodes = self.signers_of(signed)?;
         let is_true = |signature: &&ledger::head::HeadSignature| {
@@ -163,14 +168,16 @@ impl Trust {
         }
     }
 
-    /// Whether a prover's word counts for the ledger up to a frontier. That of a retired one counts for what came before its retirement.
+    /// Returns whether a prover is trusted for the log up to a frontier. A retired prover is trusted only for batches
+    /// before its retirement.
     #[must_use]
     pub fn trusts_prover(&self, prover: &Party, up_to: &Frontier) -> bool {
         let counts = |retired: &RetiredKeys| retired.provers.keys.contains(prover) && retired.count_up_to(up_to);
         self.keys.provers.keys.contains(prover) || self.retired.iter().any(counts)
     }
 
-    /// How many provers have to prove a batch of this epoch: as many as then or as now, whichever is less. 0 if there were or are none.
+    /// Returns how many provers must prove a batch of this epoch: the lower of that epoch's requirement and the current
+    /// requirement. The result is 0 if the ledger had no provers then or has none now.
     #[must_use]
     pub fn provers_required(&self, epoch: u64) -> usize {
         let then =
@@ -178,10 +185,11 @@ impl Trust {
         then.unwrap_or(u16::MAX).min(self.keys.provers.required).into()
     }
 
-    /// The provers that count for a proof with this head and these attestations.
+    /// Returns the provers that are trusted for a proof with this head and these attestations.
     #[must_use]
     pub fn provers_for(&self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
-        // the epoch is the signers' claim, and must not excuse a newer head from the provers of its time
+        // check the head's position as well as its epoch: signers could claim an old epoch to evade the provers
+        // required for a newer head
         let of_its_time =
             self.retired.iter().find(|it| it.count_for(head)).map_or(&self.keys.provers, |it| &it.provers);
         let mut keys = of_its_time.keys.clone();
@@ -194,7 +202,7 @@ impl Trust {
         TrustedProvers::new(keys, of_its_time.required.min(self.keys.provers.required).into())
     }
 
-    /// Every prover that counts for some epoch.
+    /// Returns all current and retired provers.
     #[must_use]
     pub fn all_provers(&self) -> Vec<Party> {
         let mut keys = self.keys.provers.keys.clone();
@@ -205,7 +213,7 @@ impl Trust {
     /// Verifies a receipt offline, and [observes](Self::observe) its head.
     ///
     /// # Errors
-    /// If it does not prove its outcome, or as [`Self::observe`].
+    /// If the receipt does not prove its outcome, or any error of [`Self::observe`].
     pub fn verify_receipt(&mut self, receipt: &Receipt) -> Result<HeadComparison, TrustFault> {
         let nodes = self.nodes_for(&receipt.head)?;
         receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;

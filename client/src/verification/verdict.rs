@@ -1,13 +1,15 @@
-//! Verifies files with receipts, proofs and attestations offline, and says exactly what they establish.
+//! Offline verification of receipt, proof and attestation files, with a precise report of what each file proves.
 //!
 //! ```text
 //! bytes, hexadecimal or JSON ─► ProofFile, ReceiptFile ─► verify(trusted keys) ─► VerifiedFile ─► verdict, expect
 //! ```
 //! Invariants:
-//! 1. Every signature in a file holds, whether its key is trusted or not.
-//! 2. Every readable part agrees with what is signed. One that states a fact of the settlement and cannot be checked is refused; others,
-//!    such as a desk's names for parties, are listed in [`VerifiedFile::unchecked`].
-//! 3. Decimals come from a description that enough trusted nodes signed as the asset's first, or amounts stay in minor units.
+//! 1. Every signature in a file is valid, whether or not its key is trusted.
+//! 2. Every human-readable field agrees with the signed data. A file is refused if a field states a fact about the
+//!    settlement that cannot be checked. Other unverifiable fields, such as a desk's names for parties, are listed in
+//!    [`VerifiedFile::unchecked`].
+//! 3. Decimals come from a description that enough trusted nodes signed as the asset's first. Otherwise amounts stay in
+//!    minor units.
 //!
 //! docs/reference/encoding.md has the rules for a proof. Deliberately absent: the evidence of batches ([`crate::Client::audit`]).
 

@@ -1,4 +1,4 @@
-//! The names that firms use, and the file in which people keep them.
+//! Tests of party names and the address book file.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -113,7 +113,7 @@ fn saving_loses_nothing_that_others_have_written_meanwhile() {
     late.name_party("p1", party(9)).unwrap();
     assert!(late.save(&path).unwrap_err().to_string().contains("concurrently"));
 
-    // what somebody has removed stays removed
+    // saving must not restore entries that another user removed
     fs::write(&path, "# empty\n").unwrap();
     whole.name_party("p9", party(9)).unwrap();
     whole.save(&path).unwrap();
@@ -121,7 +121,7 @@ fn saving_loses_nothing_that_others_have_written_meanwhile() {
         fs::read_to_string(&path).unwrap(),
         format!("# empty\n\n[parties]\np9 = \"{}\"\n\n[assets]\n", party(9).address())
     );
-    // a book from elsewhere replaces the entries
+    // saving a book that was not loaded from this file replaces the file's entries
     AddressBook::default().save(&path).unwrap();
     assert_eq!(AddressBook::load(&path).unwrap(), AddressBook::default());
 }

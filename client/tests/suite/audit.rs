@@ -1,4 +1,4 @@
-//! Audits of what nodes claim: they end, continue at another node if necessary, and find what is wrong.
+//! Tests that audits terminate, fail over to other nodes, and detect invalid evidence and attestations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,7 +26,7 @@ use proto::convert::Consistency;
 use proto::wire;
 use seams::Entropy;
 
-/// More streams than any audit here needs.
+/// A limit on evidence streams per node that no test should reach. It detects endless retries.
 const STREAMS_MAX: usize = 100;
 
 fn cluster() -> ClusterId {
@@ -37,7 +37,7 @@ fn key(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])
 }
 
-/// A ledger with this many batches, each of which changes the configuration.
+/// Returns the records of `batches` batches, each of which is a configuration change.
 fn records(batches: u8) -> Vec<BatchRecord> {
     records_of((1..=batches).map(|batch| ConfigurationChange::AddProvers(vec![Party::from_bytes([batch; 32])])))
 }
@@ -53,7 +53,7 @@ fn records_of(changes: impl IntoIterator<Item = ConfigurationChange>) -> Vec<Bat
     records
 }
 
-/// A prover's findings about each batch by itself, neither signed nor linked.
+/// Returns a prover's findings for each batch, unsigned and without predecessor links.
 fn proofs(records: &[BatchRecord]) -> Vec<Findings> {
     let mut replay = Replay::genesis(cluster(), 0, 1);
     let findings = |record: &BatchRecord| {
@@ -73,7 +73,7 @@ fn proofs(records: &[BatchRecord]) -> Vec<Findings> {
     records.iter().map(findings).collect()
 }
 
-/// Signs findings one after another. Each attestation names the one before it.
+/// Signs the findings as a chain, in which each attestation refers to its predecessor.
 fn chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
     let mut predecessor = Attestation::NONE;
     let sign = |findings: Findings| {
@@ -89,22 +89,22 @@ fn chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
 enum EvidenceDelivery {
     /// The node sends every batch.
     Whole,
-    /// This many batches per stream. Then the connection is lost.
+    /// The node sends this many batches per stream, and then the connection fails.
     Breaks(usize),
-    /// Not at all, but the stream stays open.
+    /// The node opens the stream but sends nothing.
     Silent,
-    /// It says that it has forgotten the batches.
+    /// The node reports that it has pruned the batches.
     Denied,
-    /// It leaves out the first batch that it is asked for.
+    /// The node omits the first requested batch.
     Skips,
 }
 
-/// A node that sends what it was given.
+/// A mock node that serves preset batch records and attestations.
 #[derive(Debug)]
 struct ScriptedNode {
     records: Vec<BatchRecord>,
     attestations: Vec<Attestation>,
-    /// The last batch for which it has a signed head.
+    /// The last batch for which the node serves a signed head.
     signed: u64,
     delivery: EvidenceDelivery,
     streams: AtomicUsize,
@@ -219,7 +219,7 @@ impl LedgerApi for ScriptedNode {
     }
 }
 
-/// Makes clients start with the first of their nodes.
+/// An entropy source that returns only zeros, so that clients start with their first node.
 #[derive(Debug)]
 struct Zeros;
 
@@ -309,7 +309,7 @@ async fn attestations_that_match_the_replay_are_counted() {
     assert_eq!((found.attestations, found.attested_batches, found.missing_batches), (5, 4, 0));
 }
 
-/// An audit's report on four single proofs, once one thing about them is wrong.
+/// Each case corrupts a chain of four single-batch attestations in one way, and checks the audit's report.
 #[tokio::test(start_paused = true)]
 async fn an_audit_reports_invalid_attestations() {
     let inconclusive = || Verdict::Inconclusive("too hard".to_owned());
@@ -367,7 +367,7 @@ async fn a_removed_provers_attestations_count_only_for_batches_before_its_remova
     let before_removal = [chain(proofs[..2].to_vec(), 1), chain(proofs[2..].to_vec(), 2)].concat();
     let found = audit(&[Arc::new(ScriptedNode::new(records.clone(), before_removal))], &[1, 2]).await.unwrap();
     assert_eq!((found.problems, found.attested_batches, found.missing_batches), (Vec::new(), 4, 0));
-    // forgeries by somebody who has the removed key
+    // attestations forged by an attacker who holds the removed key
     let forged = chain(proofs, 1);
     let found = audit(&[Arc::new(ScriptedNode::new(records, forged))], &[1, 2]).await.unwrap();
     assert_eq!((found.attested_batches, found.missing_batches), (2, 2));
@@ -411,7 +411,7 @@ async fn a_node_that_serves_another_change_under_the_true_head_is_outvoted() {
         let found = report(&nodes, &[1]).await.unwrap();
         assert_eq!((liars(&found), found.audit.attested_batches), (vec![(name, 2)], 3));
     }
-    // of two, neither is accused, and the attestation shows that something is wrong
+    // with only two nodes there is no majority, so neither is blamed, but the batch counts as unattested
     let found = report(&[node(&other), node(&true_records)], &[1]).await.unwrap();
     assert_eq!((liars(&found), found.audit.missing_batches), (Vec::new(), 1));
 }

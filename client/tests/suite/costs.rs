@@ -1,4 +1,4 @@
-//! What calls of `settle` cost, in transactions, requests and sequential round trips.
+//! Measures the cost of `settle` API calls in transactions, requests and sequential round trips.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,8 @@ use futures::{FutureExt, StreamExt, TryFutureExt};
 use proto::wire;
 use tokio::time::{Instant, sleep};
 
-/// On paused time, only round trips and short lingering advance the clock, so it counts the sequential round trips.
+/// The simulated round-trip time. With a paused clock, only round trips and short linger delays advance time, so the
+/// elapsed time measures the number of sequential round trips.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
@@ -57,7 +58,8 @@ impl LedgerApi for MeteredNode {
         watch_updates(WatchUpdatesRequest) -> UpdateStream;
     }
 
-    /// Like a real node, this one needs no new inquiry after a pause.
+    /// Accepts calls addressed to a ledger, as a real node does, so that the client need not recheck the node's
+    /// identity after an idle period.
     fn addressed(&self, _ledger: proto::addressee::Addressee) -> Option<Arc<dyn LedgerApi>> {
         Some(Arc::new(self.clone()))
     }
@@ -100,7 +102,7 @@ fn message(step: SwapStep) -> Vec<u8> {
 }
 
 impl Venue {
-    /// Two parties that have traded once.
+    /// Creates a ledger with two funded parties that have completed one swap.
     async fn open() -> Self {
         let local = LocalLedger::new("costs");
         local.set_incarnation([1; 16]);
@@ -142,7 +144,7 @@ impl Venue {
         self.alice.complete(reference, &self.purchase, &self.countersigned(reference).await).await.unwrap();
     }
 
-    /// Returns how many of the payments were repeats.
+    /// Pays one minor unit to each receiver concurrently, and returns how many of the payments were repeats.
     async fn pay_each(&self, payer: &Account, receivers: &[&Account]) -> usize {
         let payments = receivers.iter().enumerate().map(|(number, to)| async move {
             payer.pay(&format!("P-{number}"), to.party(), self.usd.minor_units(1).unwrap()).await

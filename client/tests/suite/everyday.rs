@@ -1,4 +1,5 @@
-//! Everyday trouble: a wrong clock, many small positions, a second process with the same key, no node in reach.
+//! Tests of common problems: a wrong clock, many small positions, a second process with the same key, and unreachable
+//! nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ async fn accounts_that_share_a_key_retry_until_all_payments_commit() {
     let fixture = ClientFixture::funded().await;
     let mut payments = Vec::new();
     for _ in 0..20 {
-        // each has a wallet of its own, as twenty processes would
+        // each account has its own wallet, as in twenty separate processes
         let account = Account::open(&fixture.ledger.client(), key(2)).await.unwrap();
         let (bob, usd) = (fixture.bob.party(), fixture.asset("USD"));
         payments.push(tokio::spawn(async move { account.transfer(bob, usd, quantity(1)).await.unwrap() }));
@@ -110,7 +111,7 @@ async fn a_new_wallet_finds_open_proposals_after_pruning() {
         open.push(proposal.unwrap());
     }
     fixture.bob.wallet().wait_until_size(&fixture.client, ledger::Sequence::new(fixture.ledger.size())).await.unwrap();
-    // one is settled, one rejected and one withdrawn: none of them may stay in anybody's list
+    // settle, reject and withdraw one proposal each: no wallet may list these three afterwards
     assert!(fixture.bob.settle(&open.remove(0)).await.unwrap().is_committed());
     assert!(fixture.bob.reject(&open.remove(0)).await.unwrap().is_committed());
     let withdrawn: Outcome = fixture.alice.withdraw(&open.remove(0).allocations).await.unwrap();

@@ -1,4 +1,4 @@
-//! Receipts and heads: the evidence that a client can use against the ledger.
+//! Tests of receipts and signed heads, with which a client can prove outcomes and detect forks.
 
 use crate::support::{ClientFixture, reason};
 use client::testkit::LocalLedger;

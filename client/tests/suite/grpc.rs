@@ -1,4 +1,4 @@
-//! The same client over gRPC and real connections.
+//! Tests of the client over real gRPC connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ async fn callers_that_are_answered_together_share_their_next_message() {
             let submitter = submitter.clone();
             callers.push(async move { submitter.submit(signed).await });
         }
-        // they become ready at once on the worker, as they do when one message answers them all
+        // the callers become ready together on the worker thread, as they do when one response completes them all
         let round = tokio::spawn(async { futures::future::join_all(callers.into_iter().map(tokio::spawn)).await });
         assert!(round.await.unwrap().into_iter().all(|outcome| outcome.unwrap().is_committed()));
     }
@@ -124,7 +124,7 @@ async fn count_pings(listener: TcpListener, server: SocketAddr, pings: watch::Se
     let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
     let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
     tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
-    // the preface, then frames (RFC 9113, section 4.1)
+    // forward the 24-byte HTTP/2 connection preface, and then each frame (RFC 9113, section 4.1)
     let mut length = 24;
     loop {
         tokio::io::copy(&mut (&mut from_client).take(length), &mut to_server).await?;
@@ -151,6 +151,6 @@ async fn only_a_connection_with_open_calls_is_pinged() {
     let before = *idle_pings.borrow();
     let _updates = watching.updates(&client::Watch::default()).await.unwrap();
     pings.wait_for(|count| *count >= 10).await.unwrap();
-    // one may have been due when its call ended
+    // allow one ping that was already due when the idle client's last call ended
     assert!(*idle_pings.borrow() <= before + 1);
 }

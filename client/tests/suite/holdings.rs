@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 use crate::endpoints::host::{FreezableNode, builder};
 use crate::strategies::fixture::StrategyFixture;
 
-/// On paused time, only round trips advance the clock, so it counts the sequential ones.
+/// The simulated round-trip time. With a paused clock, only round trips advance time, so the elapsed time measures the
+/// number of sequential round trips.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 fn distant(ledger: &LocalLedger) -> (FreezableNode, Client) {
@@ -94,7 +95,7 @@ async fn a_wallet_reports_a_restore_instead_of_stale_balances() {
     assert!(matches!(wallet.select(&owner, &fixture.stock, one), Err(Shortage::Locked { .. })));
     assert_eq!(account.transfer(fixture.other.party(), fixture.stock, one).await.unwrap_err().code(), 321);
 
-    // the address had led to another cluster only for a while
+    // the endpoint serves the original cluster again, so the wallet must recover
     node.replace(&fixture.ledger, Some(1));
     sleep(Duration::from_secs(10)).await;
     assert_eq!((wallet.status(), wallet.balance(&owner, &fixture.stock)), (Ok(()), before));

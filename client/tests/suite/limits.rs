@@ -1,4 +1,4 @@
-//! The limit of validity changes under a running client.
+//! Tests of a running client when the ledger changes its maximum transaction validity period.
 
 use std::sync::Arc;
 use std::time::Duration;

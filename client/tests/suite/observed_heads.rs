@@ -1,4 +1,5 @@
-//! The option `sign_observed_head`: which head is signed, how many requests it takes, and pruning, restores and faulty nodes.
+//! Tests of the option `sign_observed_head`: which head is signed, how many requests that costs, and the behaviour with
+//! pruning, restores and faulty nodes.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -202,7 +203,7 @@ async fn an_account_replaces_a_pruned_head_and_pays_once_although_responses_are_
     assert_eq!((ledger.size(), received(&ledger).await), (5, 7));
 }
 
-// not on a paused clock, which would advance while the outbox writes to the disk
+// This test uses the real clock, because a paused clock would advance while the outbox writes to disk.
 #[tokio::test]
 async fn every_strategy_signs_a_head_and_replaces_a_pruned_one() {
     let names = [

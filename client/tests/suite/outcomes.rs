@@ -1,4 +1,4 @@
-//! Outcomes are exact, whatever happens to requests and answers.
+//! Tests that outcomes are reported correctly when requests or responses are lost, delayed or refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,7 +128,8 @@ async fn an_unknown_outcome_becomes_definite_when_its_time_has_passed() {
     let fixture = fixture();
     let token = fixture.unknown().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    // nothing else advances log time here; submitting the same bytes does, and they are ordered and expire
+    // log time advances only because `resolve` resubmits the transaction, which is then sequenced and rejected as
+    // expired
     let outcome = fixture.client.resolve(&token).await;
     assert_eq!(reason(&outcome), "Expired");
 
@@ -156,7 +157,7 @@ async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
         panic!("it was answered")
     };
     fixture.nodes.iter().for_each(|node| node.forget_plans());
-    // the transaction did happen
+    // the transaction committed although every response was lost
     assert_eq!(fixture.ledger.size(), 1);
     fixture.ledger.clock().advance(Duration::from_secs(120));
     assert!(fixture.client.submit(&fixture.issue().await).await.is_committed());
@@ -164,7 +165,7 @@ async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
     let outcome = fixture.client.resolve(&token).await;
     assert!(matches!(&outcome, Outcome::Unknown { token: same, .. } if *same == token), "{}", reason(&outcome));
 
-    // a transaction that is valid for longer than everything pruned still gets a definite answer
+    // a transaction that expires after the pruned history still gets a definite outcome
     let later = fixture.unknown().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
     assert_eq!(reason(&fixture.client.resolve(&later).await), "Expired");

@@ -14,7 +14,7 @@ fn key(seed: u8) -> Key {
     Key::from_seed([seed; 32])
 }
 
-/// `keys/alice.party`, which lists `new.key`, beside the founding key `alice.key`.
+/// Creates the party file `keys/alice.party`, which lists `new.key`, next to the founding key `alice.key`.
 fn saved() -> (TempDir, PathBuf, PartyFile) {
     let (directory, mut file) = (tempdir().unwrap(), PartyFile::new(key(1).party()));
     let path = directory.path().join("keys/alice.party");

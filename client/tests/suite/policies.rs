@@ -28,7 +28,7 @@ fn keys(seeds: &[u8]) -> Vec<Arc<dyn KeySigner>> {
     seeds.iter().map(|seed| -> Arc<dyn KeySigner> { Arc::new(key(*seed)) }).collect()
 }
 
-/// Signs for the party that the key `founder` has founded.
+/// Returns a signer that holds the keys with these `seeds`, for the party whose founding key has the seed `founder`.
 pub(crate) fn signer(client: &Client, founder: u8, seeds: &[u8]) -> Arc<dyn Signer> {
     Arc::new(PolicySigner::new(client, key(founder).party(), keys(seeds)))
 }
@@ -59,7 +59,7 @@ pub(crate) async fn rotate(client: &Client, founder: u8, old: u8, new: u8) -> Po
     set(client, founder, Policy::single(public(new)), &[old, new]).await
 }
 
-/// The bank issues one unit to Alice.
+/// Prepares a transaction in which the bank issues one unit to Alice.
 async fn issue(fixture: &ClientFixture, cosigner: Option<Party>) -> Prepared {
     let mut transaction = fixture.client.begin().await.unwrap();
     cosigner.into_iter().for_each(|party| _ = transaction.signer(party));
@@ -163,7 +163,8 @@ async fn retired_signatures_stay_unknown_until_they_are_replaced_or_expire() {
     }
 }
 
-/// The key of seed 11 fails, that of 12 hangs, and any other returns a false signature.
+/// A faulty key signer that counts its calls. Seed 11 returns an error, seed 12 hangs, and any other seed returns an
+/// invalid signature.
 #[derive(Debug)]
 struct BrokenKey(u8, Arc<AtomicUsize>);
 
@@ -282,7 +283,7 @@ async fn a_client_reports_a_rolled_back_policy() {
     let (client, backup) = (ledger.client(), ledger.backup());
     let party = rotate(&client, 1, 1, 11).await.party;
     ledger.restore(&backup);
-    // as if all disks were rolled back, which keeps the incarnation
+    // simulate a rollback of all disks, which leaves the incarnation unchanged
     ledger.set_incarnation([1; 16]);
     let problem = client.policy(&party, Consistency::Local).await.unwrap_err();
     assert!(LedgerMismatch::of(&problem).is_some() && problem.message.contains("rolled back"), "{problem}");

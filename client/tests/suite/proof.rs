@@ -1,4 +1,4 @@
-//! Proofs that are taken away: what holds, and that nothing in them can be exchanged.
+//! Tests that valid transaction proofs verify offline, and that substituting any part invalidates them.
 
 use crate::support::{key, quantity, symbol};
 use checker::attestation::{ATTESTATION_VERSION, Findings, ProofStatistics, Versions};
@@ -12,7 +12,8 @@ fn prover() -> SigningKey {
     SigningKey::from_seed([9; 32])
 }
 
-/// Three issues, each in a batch of its own. Returns the heads before and after each, and the receipt of the second as of its batch.
+/// Commits three issues in separate batches. Returns the initial head and the head after each batch, and the proof of
+/// the second issue as of its batch.
 async fn history(client: &Client, units: i128) -> (Vec<Head>, TransactionProof) {
     let bank = Account::open(client, key(1)).await.unwrap();
     let (mut heads, mut proofs) = (vec![client.position(Consistency::Local).await.unwrap()], Vec::new());

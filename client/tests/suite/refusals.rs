@@ -1,4 +1,4 @@
-//! Every refusal has a number, which the catalogue explains.
+//! Tests that every client-side error has a code that the error catalogue explains.
 
 use std::fmt::Display;
 

@@ -17,7 +17,7 @@ use ledger::{Contract, SettlementReference, TransactionId};
 
 use crate::support::{ClientFixture, key, quantity};
 
-/// The strategies that pay out of positions which they choose themselves.
+/// The strategies that select their input positions in the client.
 const SELECTING: [&str; 7] = ["naive", "serial", "batching:5", "per-position", "shards:4:5", "p99:4:5", "split"];
 
 fn reference(text: &str) -> SettlementReference {
@@ -30,7 +30,8 @@ fn committed(outcome: Outcome) -> TransactionId {
 }
 
 impl ClientFixture {
-    /// As [`Self::funded`], on a ledger that takes 250 ms per transaction, with the client's only node.
+    /// Creates a fixture like [`Self::funded`] on a ledger that takes 250 ms per transaction. Also returns the client's
+    /// only node.
     async fn slow() -> (Self, Arc<LocalNode>) {
         let ledger = LocalLedger::with_costs("slow", CostModel::SLOW_LEDGER);
         let node = ledger.node();

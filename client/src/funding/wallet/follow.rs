@@ -1,4 +1,4 @@
-//! Keeps an index up to date: takes a snapshot, then applies every update, and survives lost connections.
+//! Keeps a wallet's index up to date: takes a snapshot, applies every later update, and reconnects after failures.
 
 use std::sync::Arc;
 
@@ -16,14 +16,15 @@ use super::index::Index;
 use crate::connection::client::{Client, Watch};
 use crate::connection::holdings::{catch_up, read_pages};
 
-/// If a stream is silent for this many attempt timeouts, the node may be cut off from the others, so the next endpoint is
-/// tried. On a quiet ledger, that costs one request each time.
+/// How long an update stream may be idle, as a multiple of the attempt timeout, before the wallet tries the next
+/// endpoint. An idle stream can mean that the node is partitioned from its peers. On an idle ledger, each switch costs
+/// one request.
 const SILENCE_ATTEMPTS: u32 = 6;
 
 /// The parties' holdings and proposals, read page by page.
 pub(super) struct WalletSnapshot {
     pub(super) index: Index,
-    /// Whether it contains the proposals. Nodes of older versions do not list them.
+    /// Whether the snapshot includes the open proposals. Nodes of older versions cannot list proposals.
     pub(super) has_proposals: bool,
     /// The head of the first page. Updates have to be applied from the next batch on.
     pub(super) first_head: Head,
@@ -54,7 +55,8 @@ pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<
     Ok(WalletSnapshot { index, has_proposals, first_head, last_head })
 }
 
-/// Reads all open proposals that name a party, and returns the newest page's head; `None` if the node cannot list them.
+/// Adds all open proposals that name `party` to `index`. Returns the head of the newest page, or `None` if the node
+/// cannot list proposals.
 async fn read_proposals(
     client: &Client,
     party: &Party,
@@ -77,7 +79,7 @@ async fn read_proposals(
     }
 }
 
-/// Applies updates from batch `next` on, for ever.
+/// Applies the ledger's updates to the wallet, starting at `next_batch`, and reconnects after failures. Never returns.
 pub(super) async fn follow(client: Client, shared: Arc<WalletInner>, mut next: u64) {
     let mut failures: u32 = 0;
     loop {
@@ -127,7 +129,7 @@ async fn follow_stream(
 }
 
 fn apply_update(shared: &WalletInner, update: &Update, next: &mut u64) {
-    // a repeated update contains nothing new
+    // skip an update that was already applied
     if update.head.batch < *next {
         return;
     }
@@ -142,8 +144,8 @@ fn apply_update(shared: &WalletInner, update: &Update, next: &mut u64) {
     });
 }
 
-/// The ledger was restored: empties the wallet. Returns the next batch only if the client's own incarnation responds again,
-/// which happens if an endpoint led to another cluster while the right nodes were down.
+/// Empties the wallet after the ledger was restored from a backup. Returns the next batch to apply only if the original
+/// incarnation responds again, which happens if an endpoint led to another cluster while the correct nodes were down.
 async fn suspend(client: &Client, shared: &WalletInner, problem: Problem) -> u64 {
     tracing::warn!(%problem, "the wallet has discarded its outputs");
     shared.status.send_modify(|status| *status = Err(problem));

@@ -11,21 +11,21 @@ use crate::connection::holdings::{Merge, cover};
 use crate::transaction::faults::Shortage;
 use crate::transaction::total::Total;
 
-/// How far a client's clock may be ahead of the ledger's, in milliseconds, before a hold is released too early. Then the
-/// ledger decides the race.
+/// The tolerated lead of the client's clock over the ledger's, in milliseconds. With a larger skew, a hold is released
+/// too early, and the ledger rejects one of the transactions that compete for the output.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
-/// The lowest identifier, for ranges.
+/// The lowest possible output id, used as the lower bound of range queries.
 const FIRST_OUTPUT: OutputId = OutputId::from_bytes([0; 32]);
 
-/// Why an output is not free.
+/// The reason why an output cannot be selected as an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Hold {
-    /// A builder is using it.
+    /// The output is reserved for a transaction that is being built.
     Claimed,
-    /// A transaction with an unknown outcome may still consume it until this time.
+    /// A transaction with an unknown outcome may still consume the output until this time.
     Until(LogTime),
-    /// A transaction consumed it, and the ledger's update has not arrived yet.
+    /// A transaction has consumed the output, but the ledger's update has not arrived yet.
     Spent,
 }
 
@@ -37,7 +37,7 @@ pub struct Balance {
     pub free: Quantity,
     /// The sum of the positions that are claimed, or that an open transaction may consume.
     pub claimed: Quantity,
-    /// The sum of the owner's funds that are locked to settlement terms, and return if those do not settle.
+    /// The sum of the owner's funds that are locked in allocations. They are refunded if the terms do not settle.
     pub allocated: Quantity,
 }
 
@@ -53,8 +53,8 @@ pub(super) struct Index {
     proposals: BTreeMap<TermsId, IndexedProposal>,
 }
 
-/// The positions of one owner and asset, by ascending quantity. There may be tens of thousands, so a selection must read
-/// only the ones that it needs. A test counts them.
+/// The positions of one owner and asset, by ascending quantity. There may be tens of thousands, so input selection must
+/// read only the positions that it needs. A test counts the reads.
 #[derive(Debug, Default)]
 struct SortedPositions(BTreeSet<(Quantity, OutputId)>);
 
@@ -63,7 +63,7 @@ impl SortedPositions {
         self.range(..)
     }
 
-    /// The positions of at least this quantity.
+    /// Returns the positions that hold at least `quantity_min`, in ascending order.
     fn of_at_least(&self, least: Quantity) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
         self.range((least, FIRST_OUTPUT)..)
     }
@@ -101,7 +101,8 @@ impl Index {
         }
     }
 
-    /// Takes over the holds of the index that this one replaces, and its proposals if the new snapshot has none.
+    /// Moves the holds from the `previous` index into this index. Also moves the proposals, unless the new snapshot
+    /// lists proposals itself.
     pub(super) fn inherit(&mut self, earlier: &mut Self, has_proposals: bool) {
         self.holds = std::mem::take(&mut earlier.holds);
         self.holds.retain(|id, hold| *hold == Hold::Claimed || self.outputs.contains_key(id));
@@ -117,7 +118,7 @@ impl Index {
         self.proposals.clear();
     }
 
-    /// Applies a batch. Applying it twice changes nothing.
+    /// Applies the update of one batch to the index. This is idempotent.
     pub(super) fn apply(&mut self, update: &Update) {
         for output in &update.created {
             self.insert(*output);
@@ -133,8 +134,8 @@ impl Index {
         self.drop_expired_proposals();
     }
 
-    /// Releases outputs held for transactions that must have expired, judging by this clock. On a quiet ledger, log time does
-    /// not advance, so the holds would otherwise last for ever.
+    /// Releases the outputs held for transactions that must have expired according to the client's clock, `now`. On an
+    /// idle ledger, log time does not advance, so the holds would otherwise last for ever.
     pub(super) fn release_expired(&mut self, now: LogTime) {
         self.release_until(LogTime::from_unix_millis(now.unix_millis().saturating_sub(CLOCK_SKEW_MS_MAX)));
     }
@@ -155,7 +156,7 @@ impl Index {
 
     fn remove(&mut self, output: &LiveOutput) {
         self.outputs.remove(&output.id);
-        // keep a claim's mark until the claim ends: a replayed creation would otherwise free the output in between
+        // retain `Hold::Claimed` until the claim ends: otherwise a replayed update could recreate the output as free
         if self.holds.get(&output.id).is_some_and(|hold| *hold != Hold::Claimed) {
             self.holds.remove(&output.id);
         }
@@ -221,7 +222,7 @@ impl Index {
         self.holds.remove(id);
     }
 
-    /// An output, if it is live and free.
+    /// Returns the output with this id if it is unspent and has no hold.
     pub(super) fn free(&self, id: &OutputId) -> Option<LiveOutput> {
         self.outputs.get(id).filter(|_| !self.holds.contains_key(id)).copied()
     }
@@ -297,7 +298,8 @@ impl Index {
         chosen.ok_or_else(|| self.shortage(owner, asset, wanted))
     }
 
-    /// The next merge, if the free positions hold `wanted` but cannot pay it with `inputs_max` inputs.
+    /// Returns the next merge to submit if the free positions cover `required`, but only with more than `inputs_max`
+    /// inputs.
     pub(super) fn next_merge(
         &self,
         owner: &Party,
@@ -311,7 +313,7 @@ impl Index {
         is_needed.then(|| Merge::towards(descending(), wanted, self.limits.inputs_max))
     }
 
-    /// The free positions of at least this quantity, ascending.
+    /// Returns the free positions that hold at least `quantity_min`, in ascending order.
     fn free_from(
         &self,
         owner: &Party,
@@ -327,7 +329,7 @@ impl Index {
         if free >= wanted {
             return Shortage::Fragmented { wanted, inputs_max: self.limits.inputs_max };
         }
-        // outputs spent a moment ago may leave change whose update has not arrived yet
+        // recently spent outputs may produce change whose update has not arrived yet
         let spent = |(_, id): &&(Quantity, OutputId)| self.holds.get(id) == Some(&Hold::Spent);
         let leaving = self
             .positions_of(owner, asset)
@@ -346,7 +348,7 @@ impl IndexedProposal {
     }
 }
 
-/// Adds for display and selection. Saturates, because the exact value does not matter beyond 128 bits.
+/// Adds two quantities, saturating on overflow. Display and input selection do not need exact values beyond 128 bits.
 fn sum(a: Quantity, b: Quantity) -> Quantity {
     Quantity::new(a.minor_units().saturating_add(b.minor_units()))
 }

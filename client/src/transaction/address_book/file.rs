@@ -1,4 +1,5 @@
-//! The file of an address book. It belongs to people, so saving changes only the entries that have to change.
+//! Reads and writes the address book file. Users also edit the file by hand, so saving modifies only the entries that
+//! changed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,11 +11,11 @@ use super::{AddressBook, NameFault, mistyped, name};
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 const SECTIONS: [&str; 2] = ["parties", "assets"];
 
-/// The file from which a book was read, and what it had then.
+/// The file from which an address book was loaded, and the entries that the file contained at that time.
 #[derive(Debug, Clone, Default)]
 pub(super) struct BookSource {
     pub(super) path: PathBuf,
-    /// Sections and keys.
+    /// The section and comparison key of each entry that was loaded from the file.
     entries: BTreeSet<(&'static str, String)>,
 }
 
@@ -39,13 +40,15 @@ impl AddressBook {
 
     fn add_entry(&mut self, section: &str, name: &str, text: &str) -> Result<(), NameFault> {
         match section {
-            // a file may give the two forms of a BIC to two parties, and then each form stands for its own
+            // a file may assign the two forms of a BIC to different parties, in which case each form resolves to its
+            // own party
             "parties" => self.insert(Self::valid_name(name)?, text.parse().map_err(mistyped)?),
             _ => self.name_asset(self.asset(&format!("{name}@{text}"))?),
         }
     }
 
-    /// The text of a file with this book's entries. If the book was read from it, only those that were added since are written.
+    /// Returns the file content `text`, updated with this book's entries. If the book was loaded from that file
+    /// (`is_source`), only the entries added since loading are written.
     pub(super) fn written_into(&self, text: &str, is_source: bool) -> Result<String, String> {
         let mut edited = text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n");
         if !is_source && Self::default().parse(&edited).is_err() {
@@ -119,7 +122,7 @@ impl AddressBook {
             return self.assets().map(|asset| (asset.symbol.to_string(), self.party_text(&asset.issuer))).collect();
         }
         let mut parties: Vec<_> = self.parties().collect();
-        // a party is shown by its first name
+        // write display names first, because a party's first name in the file becomes its display name
         parties.sort_by_key(|(name, party)| self.name_of(party) != Some(name));
         parties.into_iter().map(|(name, party)| (name.to_owned(), party.address())).collect()
     }

@@ -1,19 +1,23 @@
-//! What can be the name of a party, and when two texts are one name.
+//! Validation, normalisation and comparison of party names.
 
 use unicode_normalization::UnicodeNormalization;
 
 use crate::transaction::text::{doubtful_character, plain_text, tidy_text};
 
-/// Longest name, in bytes: as long as a name in ISO 20022.
+/// The maximum length of a name, in bytes, matching the name limit of ISO 20022.
 const NAME_BYTES_MAX: usize = 140;
-/// Longest simple name, in bytes. A key in hexadecimal is longer.
+/// The maximum length of a simple (ASCII identifier) name, in bytes. It is one less than the length of a hexadecimal
+/// key.
 const SIMPLE_BYTES_MAX: usize = 63;
-/// From so many hexadecimal digits in a row on, a text is a mistyped key. An LEI has 20 characters, and an IBAN up to 34.
+/// Text with at least this many consecutive hexadecimal digits is treated as a mistyped key, not as a name. For
+/// comparison, an LEI has 20 characters, and an IBAN up to 34.
 const KEY_DIGITS_MIN: usize = 40;
-/// The signs of ASCII that a name may have. `@` and `=` separate it from a symbol and from a strategy.
+/// The ASCII punctuation allowed in a name. `@` and `=` are excluded because they separate a name from a symbol and
+/// from a strategy.
 const SIGNS: &str = " &.,/'\"-_()+:!*#";
 
-/// The form in which a name is kept and shown: a simple one in lower case, any other as it was written.
+/// Returns the form in which a name is stored and displayed, or `None` if the name is invalid. Simple names are
+/// converted to lower case, and other names retain their case.
 pub(super) fn kept(text: &str) -> Option<String> {
     let text = Some(text.trim()).filter(|text| text.len() <= 4 * NAME_BYTES_MAX)?;
     if is_simple(text) {
@@ -32,23 +36,25 @@ pub(super) fn kept(text: &str) -> Option<String> {
     (is_valid && !is_like_address && doubtful_character(text).is_none()).then(|| name.into_owned())
 }
 
-/// Letters, digits, `.`, `-` and `_` of ASCII, beginning with a letter.
+/// Returns whether `text` is a simple name: a letter followed by ASCII letters, digits, `.`, `-` and `_`, within the
+/// length limit.
 fn is_simple(text: &str) -> bool {
     text.len() <= SIMPLE_BYTES_MAX
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// What all spellings of a kept name have in common.
+/// Returns the comparison key of a normalised name, which is the same for all spellings of that name.
 pub(super) fn key(name: &str) -> String {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
     }
-    // more capitals look alike than small letters do
+    // fold look-alike characters in upper case too, because more capitals than lower-case letters look alike
     plain_text(&plain_text(name).to_lowercase().to_uppercase()).to_lowercase()
 }
 
-/// The other key of a BIC that names a head office: with `xxx` as its branch, or without one.
+/// Converts the key of a head office BIC to its alternative form, by adding or removing the branch code `xxx`. Returns
+/// `None` for any other key.
 pub(super) fn other_bic(key: &str) -> Option<String> {
     let short = key.strip_suffix("xxx").filter(|short| short.len() == 8).unwrap_or(key);
     let is_bic = short.len() == 8
@@ -57,7 +63,7 @@ pub(super) fn other_bic(key: &str) -> Option<String> {
     is_bic.then(|| if short == key { format!("{key}xxx") } else { short.to_owned() })
 }
 
-/// A key without accents, signs and leading zeros. It only finds what somebody may have meant.
+/// Strips accents, punctuation and leading zeros from a key. The result is used only to suggest similar names.
 pub(super) fn outline(key: &str) -> impl Iterator<Item = char> {
     key.nfd().filter(|character| character.is_alphanumeric()).skip_while(|digit| *digit == '0')
 }

@@ -1,5 +1,5 @@
-//! What a party checks before it signs a netted transaction. It knows only the transaction and the party's own trades: neither
-//! how the trades were chosen, nor how the transaction was built.
+//! The checks that a party runs before signing a netted transaction. They use only the transaction and the party's own
+//! trades, and are independent of how the trades were chosen and the transaction was built.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,15 @@ use ledger::{Body, Contract, Intent, Movements, Note, Party, ReferenceTarget, Te
 use super::{NettedTrade, marker_of};
 use crate::transaction::swap::{SwapFault, check_net_change, require};
 
-/// Checks that the transaction settles exactly those of `trades` that name the party, under its references, changes each of its
-/// balances by the sum of its legs, and uses its signature for nothing else.
+/// Checks that a netted transaction is safe for `party` to sign. The transaction must settle exactly the party's trades
+/// among `trades`, with its references, change each of its balances by the net sum of its legs, and use its signature
+/// for nothing else.
 ///
 /// # Errors
-/// With the first thing that differs.
+/// Returns the first mismatch between the transaction and the trades.
 pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Result<(), SwapFault> {
-    // No `..`, so that a new field must be considered here. Any head is safe: a false one only causes a rejection.
+    // Destructure without `..`, so that a new field must be considered here. `seen_head` needs no check, because a
+    // wrong head only causes a rejection.
     let Body { cluster: _, group: _, valid_until: _, nonce: _, seen_head: _, signers: _, notes, intent, atomic } = body;
     require(atomic.is_none(), "the transaction belongs to an atomic group")?;
     let Intent::Movements(movements) = intent else {
@@ -44,7 +46,8 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
     }
     let legs = own.iter().flat_map(|trade| &trade.terms.legs).copied().collect();
     check_net_change(movements, &Terms { legs, nonce: 0 }, party)?;
-    // the right sum could also come as thousands of tiny positions, or as a huge one and a debt
+    // require one position per asset: otherwise the correct total could arrive as thousands of tiny positions, or as a
+    // huge position and a debt
     let mut assets = BTreeSet::new();
     let mut created = outputs.iter().filter(|output| output.holder() == *party).filter_map(Contract::value);
     require(created.all(|(asset, _)| assets.insert(asset)), "this party receives an asset in several positions")

@@ -1,5 +1,5 @@
-//! What a party checks before it signs a swap. A signature agrees to everything in the transaction, so every field is looked at,
-//! and only what a swap needs is allowed.
+//! The checks that a party runs before signing a swap. A signature authorises the whole transaction, so every field is
+//! checked, and anything that a swap does not need is refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use ledger::{
 use super::{SwapFault, SwapOffer, SwapShare};
 use crate::transaction::build_fault::BuildFault;
 
-/// Checks the ledger's rules for terms, before anything is claimed for them.
+/// Validates terms against the ledger's rules, before any funds are reserved for them.
 pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejection> {
     if terms.legs.len() > limits.legs_max {
         let [count, count_max] =
@@ -29,9 +29,11 @@ pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejectio
     Ok(())
 }
 
-/// Checks that the transaction settles the offer's terms, takes exactly `own` from its party, and does nothing else.
+/// Checks that the transaction settles the offer's terms, uses exactly the funds in `own_share` from the signing party,
+/// and does nothing else.
 pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) -> Result<(), SwapFault> {
-    // No `..`, so that a new field must be considered here. Any head is safe: a false one only causes a rejection.
+    // Destructure without `..`, so that a new field must be considered here. `seen_head` needs no check, because a
+    // wrong head only causes a rejection.
     let Body { cluster, group, valid_until, nonce: _, seen_head: _, signers, notes, intent, atomic } = body;
     require((*cluster, *group) == (offer.cluster, offer.group), "the transaction is for another ledger")?;
     require(*valid_until == offer.valid_until, "the transaction's expiry differs from the offer's")?;
@@ -85,7 +87,7 @@ fn check_notes(notes: &[Note], own: &SwapShare) -> Result<(), SwapFault> {
     require(given.into_iter().eq(&own.references), "this party's references differ from those that it specified")
 }
 
-/// What the party gets minus what it puts in has to be what the terms say, in every asset.
+/// Checks that, for every asset, the party's outputs minus its inputs equal its net change under the terms.
 pub(crate) fn check_net_change(movements: &Movements, terms: &Terms, party: &Party) -> Result<(), SwapFault> {
     let value = |contract: &Contract| contract.value().filter(|_| contract.holder() == *party);
     let found = net(
@@ -121,8 +123,8 @@ fn net(
     Ok(changes)
 }
 
-/// The party gets the pieces that it has asked for, and the rest of each asset in one position. The right sum could also come as
-/// thousands of tiny positions, or as a huge one and a debt.
+/// Checks that the party receives the change positions that it requested, and the remainder of each asset in one
+/// position. Otherwise the correct total could arrive as thousands of tiny positions, or as a huge position and a debt.
 fn check_positions(outputs: &[Contract], own: &SwapShare) -> Result<(), SwapFault> {
     let mut pieces = own.pieces.iter().peekable();
     let mut rests = BTreeSet::new();

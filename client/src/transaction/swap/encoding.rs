@@ -12,9 +12,10 @@ use super::{SwapAcceptance, SwapFault, SwapOffer};
 const VERSION: u8 = 1;
 /// The version of an acceptance that is signed under a policy.
 const POLICY_VERSION: u8 = 2;
-/// In the Borsh form of an acceptance, which has no version, this invalid signature announces an [`Authorization`].
+/// A sentinel signature that indicates that an [`Authorization`] follows. It is needed in the Borsh form of an
+/// acceptance, which has no version field, and is never a valid signature.
 const AUTHORIZATION_FOLLOWS: Signature = Signature::from_bytes([0xff; 64]);
-/// No message is much longer than the transaction that it leads to.
+/// The maximum size of a swap message. A message is at most slightly larger than the resulting transaction.
 const BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,13 +30,13 @@ const ACCEPTANCE: MessageKind =
     MessageKind { tag: b"seriatim accept.", name: "an acceptance", version_max: POLICY_VERSION };
 
 impl SwapOffer {
-    /// The bytes for the channel.
+    /// Encodes the offer for delivery to the counterparty.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         OFFER.encode(VERSION, self)
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes an offer that [`Self::encode`] produced.
     ///
     /// # Errors
     /// If the bytes are not exactly one offer of a known version.
@@ -45,7 +46,7 @@ impl SwapOffer {
 }
 
 impl SwapAcceptance {
-    /// The bytes for the channel.
+    /// Encodes the acceptance for delivery to the offering party.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         match &self.authorization {
@@ -56,7 +57,7 @@ impl SwapAcceptance {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote.
+    /// Decodes an acceptance that [`Self::encode`] produced.
     ///
     /// # Errors
     /// If the bytes are not exactly one acceptance of a known version.

@@ -8,22 +8,23 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::faults::Unsettled;
 use crate::transaction::prepared::SignatureFault;
 
-/// Why a party does not offer or sign a swap. No signature of it has left the process, so this call made nothing happen.
+/// The reason why a party could not offer or sign a swap. The party's signature has not left the process, so the call
+/// had no effect.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum SwapFault {
     /// The bytes are not the message that was expected.
     #[error("440 SwapUnreadable: {0}")]
     Unreadable(String),
-    /// The offer or the transaction says something else than was agreed.
+    /// The offer or the transaction differs from the agreed trade.
     #[error("441 SwapNotAsAgreed: {0}")]
     NotAsAgreed(&'static str),
-    /// The transaction changes the party's balance of an asset by another amount than the terms do.
+    /// The transaction changes the party's balance of an asset by a different amount than the terms specify.
     #[error(
         "441 SwapNotAsAgreed: the transaction changes this party's {asset} by {found}, but the terms specify {agreed}"
     )]
     NetChange {
-        /// The asset.
+        /// The asset whose balance change differs from the terms.
         asset: AssetType,
         /// The change according to the terms.
         agreed: Quantity,
@@ -33,21 +34,21 @@ pub enum SwapFault {
     /// The offer has expired.
     #[error("442 OfferExpired: the offer was valid until {valid_until}")]
     Expired {
-        /// The end of its validity.
+        /// The time at which the offer expired.
         valid_until: LogTime,
     },
-    /// The offer would bind the party for longer than it allows.
+    /// The offer is valid for longer than this party accepts.
     #[error(
         "443 OfferTooLong: the offer is valid until {valid_until}, but the latest expiry that this party accepts \
          is {latest}"
     )]
     ValidTooLong {
-        /// The end of its validity.
+        /// The time at which the offer expires.
         valid_until: LogTime,
-        /// The latest end that the party accepts.
+        /// The latest expiry that this party accepts.
         latest: LogTime,
     },
-    /// The party has too little, a rule is broken, a signature is false, or no node answers.
+    /// The party has insufficient funds, a ledger rule is broken, a signature is invalid, or no node responds.
     #[error(transparent)]
     Unsettled(#[from] Unsettled),
 }
@@ -66,7 +67,7 @@ impl SwapFault {
         })
     }
 
-    /// The number of the problem, which never changes. `seriatim explain` and docs/reference/errors.md describe it.
+    /// The stable error code, which `seriatim explain` and docs/reference/errors.md describe.
     #[must_use]
     pub fn code(&self) -> u16 {
         match self {

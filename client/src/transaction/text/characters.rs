@@ -1,14 +1,15 @@
-//! Classes of single characters.
+//! Character classification for text normalisation.
 
 use unicode_normalization::char::{canonical_combining_class, is_combining_mark, is_public_assigned};
 
 const NON_JOINER: char = '\u{200c}';
-/// The combining class of the sign that joins consonants in Indic scripts.
+/// The Unicode combining class of the virama, the sign that joins consonants in Indic scripts.
 const VIRAMA: u8 = 9;
-/// From Devanagari to Sinhala.
+/// The Unicode blocks of the Indic scripts, from Devanagari to Sinhala.
 const INDIC: std::ops::RangeInclusive<char> = '\u{900}'..='\u{dff}';
 
-/// Unicode's property `Default_Ignorable_Code_Point`, and the marks of annotations.
+/// Returns whether the character has the Unicode property `Default_Ignorable_Code_Point`, or is an interlinear
+/// annotation mark.
 pub(super) const fn is_invisible(character: char) -> bool {
     matches!(
         character,
@@ -32,44 +33,46 @@ pub(super) const fn is_invisible(character: char) -> bool {
     )
 }
 
-/// White space, and the empty cell of Braille and the empty note head, which are drawn like it.
+/// Returns whether the character is whitespace or is rendered as whitespace, like the blank Braille pattern and the
+/// null note head.
 pub(super) const fn is_blank(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{2800}' | '\u{1d159}')
 }
 
-/// Control characters, and those that fonts draw as one and the same box, or not at all.
+/// Returns whether the character is a control character, or is rendered as a generic box or not at all.
 pub(super) fn is_unreadable(character: char) -> bool {
     character.is_control()
         || !is_public_assigned(character)
         || matches!(character, '\u{fffc}' | '\u{13430}'..='\u{1343f}' | '\u{16fe4}')
 }
 
-/// Whether it is only another way to print what it decomposes to. Raised and circled digits, fractions and `№` are not:
-/// `2²` is not `22`.
+/// Returns whether the character is only a typographic variant of its compatibility decomposition. Superscripts,
+/// circled digits, fractions and `№` are not, because `2²` differs from `22`.
 pub(super) const fn is_variant(character: char) -> bool {
     matches!(
         character,
-        // micro, and letters that are two letters
+        // the micro sign and Latin digraphs
         '\u{b5}' | '\u{132}'..='\u{133}' | '\u{1c4}'..='\u{1cc}' | '\u{1f1}'..='\u{1f3}'
             // dots and doubled punctuation
             | '\u{2024}'..='\u{2026}' | '\u{203c}' | '\u{2047}'..='\u{2049}'
-            // letters of mathematics, and Roman numerals
+            // mathematical letters and Roman numerals
             | '\u{2102}' | '\u{210a}'..='\u{2115}' | '\u{2119}'..='\u{211d}' | '\u{2124}'..='\u{2134}'
             | '\u{2139}' | '\u{2145}'..='\u{2149}' | '\u{2160}'..='\u{217f}'
             | '\u{1d400}'..='\u{1d7ff}' | '\u{1fbf0}'..='\u{1fbf9}'
-            // radicals, which text from a PDF has for ideographs
+            // CJK radicals, which replace ideographs in text copied from PDFs
             | '\u{2e80}'..='\u{2fdf}'
-            // ligatures, the shapes of Arabic letters, and small, full and half widths
+            // ligatures, Arabic presentation forms, and small, full-width and half-width forms
             | '\u{fb00}'..='\u{fdff}' | '\u{fe50}'..='\u{ffef}'
     )
 }
 
-/// The key of a keyboard for a sign that word processors and input methods put in its place.
+/// Maps a typographic character that a word processor or input method substitutes, such as a curly quote, back to its
+/// keyboard equivalent.
 pub(super) fn typed_sign(character: char, previous: Option<char>) -> char {
     match character {
         '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{2043}' | '\u{2d7}' | '\u{58a}' | '\u{2796}' => '-',
         '\u{23af}' | '\u{2500}' | '\u{2501}' | '\u{2e3a}' | '\u{fe31}' | '\u{fe32}' => '-',
-        // after kana it lengthens a vowel
+        // the Japanese prolonged sound mark is a dash after a digit or cased letter, but lengthens a vowel after kana
         '\u{30fc}' if previous.is_some_and(|it| it.is_ascii_digit() || it.is_uppercase() || it.is_lowercase()) => '-',
         '\u{2018}' | '\u{2019}' | '\u{201b}' | '\u{2032}' | '\u{b4}' | '\u{2b9}' | '\u{2bc}' => '\'',
         '\u{201c}'..='\u{201f}' | '\u{2033}' => '"',
@@ -77,7 +80,8 @@ pub(super) fn typed_sign(character: char, previous: Option<char>) -> char {
         '\u{2216}' | '\u{29f5}' | '\u{29f9}' => '\\',
         '\u{2236}' | '\u{a789}' | '\u{2d0}' | '\u{2f8}' | '\u{589}' => ':',
         '\u{201a}' => ',',
-        // keyboards have one of each pair: Vietnamese Đ and Icelandic Ð, Turkish ş and Romanian ș, the signs in N° and Nº
+        // unify look-alike pairs of which a keyboard has only one: Vietnamese Đ and Icelandic Ð, Turkish ş and Romanian
+        // ș, and the signs in N° and Nº
         '\u{d0}' | '\u{189}' => '\u{110}',
         '\u{326}' if matches!(previous, Some('S' | 's' | 'T' | 't')) => '\u{327}',
         '\u{b0}' if matches!(previous, Some('N' | 'n')) => '\u{ba}',
@@ -92,7 +96,8 @@ pub(super) const fn is_joiner(character: char) -> bool {
     matches!(character, NON_JOINER | '\u{200d}')
 }
 
-/// Whether it is a joiner that changes the shapes of its neighbours, as in Persian and in Indic scripts.
+/// Returns whether `character` is a zero-width joiner or non-joiner that visibly changes its neighbours, as in Persian
+/// and in Indic scripts.
 pub(super) fn joiner_shows(before: &str, character: char, next: Option<char>) -> bool {
     let Some(next) = next.filter(|next| is_joiner(character) && next.is_alphabetic() && !is_combining_mark(*next))
     else {
@@ -107,7 +112,7 @@ const fn is_arabic_letter(character: char) -> bool {
     matches!(character, '\u{622}'..='\u{64a}' | '\u{66e}'..='\u{6d5}' | '\u{6ee}'..='\u{6ef}' | '\u{6fa}'..='\u{6fc}')
 }
 
-/// Whether it is an Arabic letter that is joined to the one after it.
+/// Returns whether the character is an Arabic letter that connects to the following letter.
 const fn joins_next(character: char) -> bool {
     is_arabic_letter(character)
         && !matches!(

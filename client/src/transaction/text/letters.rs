@@ -1,13 +1,13 @@
-//! Letters that Latin, Cyrillic and Greek draw alike.
+//! Normalisation of homoglyphs: letters that look the same in Latin, Cyrillic and Greek.
 
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 use unicode_security::{GeneralSecurityProfile, skeleton};
 
-/// The script has no such letter.
+/// The placeholder in [`HOMOGLYPHS`] for a script that has no matching letter.
 const NONE: char = '\0';
 
-/// One shape in Latin, Cyrillic and Greek.
+/// Letters that look the same. Each row has the Latin, Cyrillic and Greek letter, in that order.
 #[rustfmt::skip]
 const SHAPES: [[char; 3]; 39] = [
     ['A', '\u{410}', '\u{391}'], ['B', '\u{412}', '\u{392}'], ['C', '\u{421}', '\u{3f9}'],
@@ -25,8 +25,8 @@ const SHAPES: [[char; 3]; 39] = [
     [NONE, '\u{413}', '\u{393}'], [NONE, '\u{41f}', '\u{3a0}'], [NONE, '\u{424}', '\u{3a6}'],
 ];
 
-/// Writes each word in the first of the three scripts that has the shapes of all its letters. In a text that is plainly Cyrillic or
-/// Greek, that script goes first, so that a Russian sentence stays as it is.
+/// Rewrites each word in the first of Latin, Cyrillic and Greek that has a homoglyph for all of its letters. If the
+/// text is unambiguously Cyrillic or Greek, that script is preferred, so that a Russian sentence is unchanged.
 pub(super) fn unified(text: &str) -> String {
     let mut letters: Vec<char> = text.nfd().collect();
     let is_only_in = |script, letter| (0..3).all(|other| written_in(other, letter).is_some() == (other == script));
@@ -38,7 +38,7 @@ pub(super) fn unified(text: &str) -> String {
         };
         let common = context.filter(|script| has_all(*script, is_everyday));
         let common = common.or_else(|| (0..3).find(|script| has_all(*script, |_| true)));
-        // a word of two scripts, such as `ДоговорN5`, goes on in that of its last unmistakable letter
+        // in a mixed-script word such as `ДоговорN5`, use the script of the most recent unambiguous letter
         let mut current = word.iter().find_map(|letter| only_script(*letter));
         for letter in word {
             current = only_script(*letter).or(current);
@@ -51,18 +51,19 @@ pub(super) fn unified(text: &str) -> String {
     letters.into_iter().nfc().collect()
 }
 
-/// The alphabets of Russian and Greek, and what Ukrainian, Kazakh and Chechen add to them in Latin shapes.
+/// Returns whether the letter is in the Russian or Greek alphabet, or is one of the Latin-looking letters that
+/// Ukrainian, Kazakh and Chechen add.
 const fn is_everyday(letter: char) -> bool {
     matches!(letter, '\u{410}'..='\u{44f}' | '\u{456}' | '\u{4ae}' | '\u{4c0}' | '\u{391}'..='\u{3c9}')
 }
 
-/// A letter of any other script, or a rare one, in a word that reads as Latin.
+/// Finds a rare or Armenian letter that imitates a Latin letter or digit in a word that otherwise reads as Latin.
 pub(super) fn imitation(text: &str) -> Option<char> {
     let imitates = |letter: &char| {
         let is_armenian = matches!(letter, '\u{531}'..='\u{586}');
         let is_rare = !letter.identifier_allowed() && [*letter].into_iter().nfkd().eq([*letter]);
         let looks_latin = || skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii_alphanumeric());
-        // Armenian has short words that consist of such letters
+        // exempt Armenian text, which has short words that consist entirely of Latin-looking letters
         let is_foreign = is_rare || (is_armenian && !text.chars().any(is_plainly_armenian));
         !letter.is_ascii() && is_foreign && looks_latin()
     };
@@ -77,7 +78,7 @@ fn is_plainly_armenian(letter: char) -> bool {
     matches!(letter, '\u{531}'..='\u{586}') && !skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii())
 }
 
-/// The letter's column in [`SHAPES`].
+/// Returns the letter's script as a column of [`HOMOGLYPHS`]: 0 for Latin, 1 for Cyrillic and 2 for Greek.
 fn script_of(letter: char) -> Option<usize> {
     match letter {
         _ if !letter.is_alphabetic() => None,
@@ -92,7 +93,7 @@ fn written_in(script: usize, letter: char) -> Option<char> {
     if script_of(letter) == Some(script) {
         return Some(letter);
     }
-    // Cyrillic has a second letter of these shapes
+    // Cyrillic has a second homoglyph each for `I` and `Y`, which the table does not list
     let letter = match letter {
         '\u{4c0}' => 'I',
         '\u{4ae}' => 'Y',

@@ -1,14 +1,15 @@
-//! The rule for references: what people cannot tell apart is not a new reference.
+//! Normalisation of references, so that references that look identical count as the same reference.
 
 use ledger::SettlementReference;
 use ledger::note::{REFERENCE_BYTES_MAX, ShortTextSyntax};
 
 use super::{doubtful_character, look_alike, plain_text};
 
-/// Longest text that is read at all, in bytes. A character has at most four, and its plain form at least one.
+/// The maximum input length before normalisation, in bytes. Normalisation can shrink a four-byte character to one byte.
 const WRITTEN_BYTES_MAX: usize = 4 * REFERENCE_BYTES_MAX;
 
-/// A reference as somebody wrote it: the form under which it settles now, and those under which it may have settled before.
+/// The forms of a user-supplied reference: the normalised form for new settlements, and the earlier forms under which
+/// it may already have settled.
 ///
 /// Look for the [earlier](Self::earlier) forms first. If the party has used none of them, use [`Self::for_new`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,17 +19,18 @@ pub struct ReferenceForms {
     refusal: Option<ReferenceFault>,
 }
 
-/// Why a text is no reference, or no new one.
+/// The reason why a string is not a valid reference, or cannot be used for a new settlement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReferenceFault {
-    /// The ledger does not take it.
+    /// The reference breaks the ledger's syntax rules.
     #[error(transparent)]
     Syntax(#[from] ShortTextSyntax),
-    /// Nothing of it can be seen.
+    /// The reference consists only of whitespace and invisible characters.
     #[error("has only blanks and invisible characters")]
     Invisible,
-    /// People could take it for another one. The text names the character.
+    /// The reference contains a character that could make it be mistaken for another reference. The string describes
+    /// that character.
     #[error("has the character {0}: type the reference without it")]
     Doubtful(String),
 }
@@ -36,7 +38,7 @@ pub enum ReferenceFault {
 impl std::str::FromStr for ReferenceForms {
     type Err = ReferenceFault;
 
-    /// Fails only if nothing can be stored under the text.
+    /// Parses a reference. Fails only if no form of the text can exist on the ledger.
     fn from_str(text: &str) -> Result<Self, ReferenceFault> {
         let written = match text.parse::<SettlementReference>() {
             Err(ShortTextSyntax::TooLong { bytes: ..=WRITTEN_BYTES_MAX, .. }) if !text.is_ascii() => None,
@@ -55,14 +57,15 @@ impl std::str::FromStr for ReferenceForms {
 }
 
 impl From<SettlementReference> for ReferenceForms {
-    /// Exactly this reference, without the rule.
+    /// Uses the reference exactly as given, without normalisation.
     fn from(plain: SettlementReference) -> Self {
         Self { plain, earlier: Vec::new(), refusal: None }
     }
 }
 
 impl ReferenceForms {
-    /// Adds references that an earlier release formed for the same settlement. Texts that the ledger does not take are left out.
+    /// Adds references that an earlier release derived for the same settlement. Strings that are not valid references
+    /// are skipped.
     #[must_use]
     pub fn with_earlier(mut self, texts: &[String]) -> Self {
         for forms in texts.iter().filter_map(|text| text.parse::<Self>().ok()) {
@@ -75,19 +78,22 @@ impl ReferenceForms {
         self
     }
 
-    /// The forms to look for first. An ordinary reference has none.
+    /// The forms under which the reference may already have been used, which must be looked up first. An ordinary
+    /// reference has none.
     #[must_use]
     pub fn earlier(&self) -> &[SettlementReference] {
         &self.earlier
     }
 
-    /// The form of all texts that look like it, also if it is refused for a new settlement.
+    /// The normalised form, which all look-alike references share. It is available even if the reference is refused for
+    /// new settlements.
     #[must_use]
     pub const fn plain(&self) -> &SettlementReference {
         &self.plain
     }
 
-    /// The first form to look for: the text itself, if the ledger takes it.
+    /// The reference as originally written if that is valid on the ledger, or else its normalised form. Look up this
+    /// form first.
     #[must_use]
     pub fn as_written(&self) -> &SettlementReference {
         self.earlier.first().filter(|first| look_alike(first.as_str(), self.plain.as_str())).unwrap_or(&self.plain)
@@ -101,7 +107,7 @@ impl ReferenceForms {
     /// The form for a new settlement.
     ///
     /// # Errors
-    /// If people could take it for another reference, or its plain form is empty or too long.
+    /// If the reference could be mistaken for another, or its normalised form is empty or too long.
     pub fn for_new(&self) -> Result<&SettlementReference, ReferenceFault> {
         self.refusal.clone().map_or(Ok(&self.plain), Err)
     }

@@ -1,4 +1,4 @@
-//! Audits a ledger out of its archive, and takes the batches that the archive lacks from the nodes.
+//! Audits a ledger from its archive, and fetches any batches that are missing from the archive from the nodes.
 //!
 //! The audit replays a segment of batches, checks its attestations, and then retains only totals. Its memory therefore does not
 //! grow with the history, and it can be saved after any segment.
@@ -24,7 +24,7 @@ use crate::verification::trust::Trust;
 
 /// The number of batches in a segment that comes from the nodes.
 const LIVE_SEGMENT_BATCHES: u64 = 4_096;
-/// An audit with this many problems has failed anyway, and reports no more.
+/// The maximum number of problems that an audit reports. An audit with this many has failed anyway.
 const PROBLEMS_MAX: usize = 100;
 
 /// What an audit has established about the batches that it has replayed.
@@ -36,7 +36,7 @@ pub struct AuditProgress {
     pub changes: Vec<BatchRecord>,
     /// The batches that too few trusted provers have proved.
     pub unattested: BatchSet,
-    /// What is wrong with the attestations.
+    /// A description of each problem found in the attestations.
     pub problems: Vec<String>,
     batches: u64,
     transactions: u64,
@@ -76,7 +76,7 @@ impl AuditProgress {
 pub struct ArchiveAudit<'a> {
     /// The replay after the last segment.
     pub replay: Replay,
-    /// The findings up to the same batch.
+    /// The audit's findings up to the end of the last segment.
     pub progress: AuditProgress,
     /// The batch with which the audit ends.
     pub last_batch: u64,
@@ -87,7 +87,7 @@ pub struct ArchiveAudit<'a> {
     coverage: Coverage,
     contents: ArchiveContents,
     reader: EvidenceReader<'a>,
-    /// The last segment, and as many earlier batches as one attestation can cover.
+    /// The replayed batches of the last segment, and as many earlier batches as one attestation can cover.
     recent: BTreeMap<u64, Replayed>,
     /// The attestations that only the nodes had when the audit began.
     unarchived: Vec<Numbered>,
@@ -95,7 +95,7 @@ pub struct ArchiveAudit<'a> {
 }
 
 impl<'a> ArchiveAudit<'a> {
-    /// Begins an audit, or continues one that has reached this replay and progress. Update the trust first.
+    /// Begins an audit, or resumes it from a saved replay and progress. Update `trust` first.
     ///
     /// # Errors
     /// If a source fails, or a needed batch is neither in the archive nor on the nodes.
@@ -149,7 +149,7 @@ impl<'a> ArchiveAudit<'a> {
         &self.contents.restores
     }
 
-    /// Audits the next segment, and passes each of its batches to `seen`. Returns false if no batch was left.
+    /// Audits the next segment, and passes each of its batches to `on_batch`. Returns false if no batch was left.
     ///
     /// # Errors
     /// If a source fails or a batch is refuted. The audit must then be neither continued nor saved.
@@ -202,7 +202,7 @@ impl<'a> ArchiveAudit<'a> {
         let mut dismissed = DismissedProvers::default();
         self.progress.changes.iter().for_each(|record| dismissed.take(record));
         if let Some((current, _)) = self.current_provers.as_ref().filter(|_| last < self.last_batch) {
-            // a later segment adds these keys again
+            // do not treat current provers as removed, because a later segment adds their keys again
             dismissed.0.retain(|key, _| !current.contains(key));
         }
         let history = ReplayedHistory {
@@ -217,7 +217,7 @@ impl<'a> ArchiveAudit<'a> {
         Ok(check_attestations(&options, last, &attestations, &history))
     }
 
-    /// Compares the end of the replay with a signed head, and returns the report. It has no log times.
+    /// Compares the end of the replay with a signed head, and returns the report. The report's `log_times` is empty.
     ///
     /// # Errors
     /// If no node provides a head.

@@ -14,16 +14,18 @@ use crate::connection::client::{Client, Numbered};
 use crate::transaction::text::visible_text;
 use crate::verification::trust::Trust;
 
-/// What an audit knows before it reads the attestations.
+/// The results of an audit's replay, against which attestations are checked.
 pub(super) struct ReplayedHistory<'a> {
     pub(super) batches: &'a BTreeMap<u64, Replayed>,
     pub(super) dismissed: &'a DismissedProvers,
     pub(super) trust: Option<&'a Trust>,
     /// Whether the ledger has later batches, which may remove provers.
     pub(super) ends_early: bool,
-    /// The provers after those later batches, and the source of that list. Looked up only if a verdict may depend on it.
+    /// The provers at the end of the ledger, and the source of that list. They are looked up only if a verdict may
+    /// depend on them.
     pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
-    /// Set if the attestations are only those of one segment. Those that end after this batch are reported with a later segment.
+    /// The last batch of the current segment, if the audit proceeds in segments. Attestations that end after this batch
+    /// are reported with a later segment.
     pub(super) segment_end: Option<u64>,
 }
 
@@ -33,11 +35,11 @@ impl ReplayedHistory<'_> {
     }
 }
 
-/// What one node's attestations say about the range of an audit.
+/// The result of checking one source's attestations for the audited range.
 pub(super) struct AttestedRange {
-    /// Only the fields about attestations are set.
+    /// A partial audit summary, in which only the attestation fields are set.
     pub(super) audit: Audit,
-    /// The attested batches whose attestations cover signatures.
+    /// The number of attested batches whose attestations also cover signatures.
     pub(super) with_signatures: u64,
     pub(super) superseded: Vec<UnprovedVerdict>,
     pub(super) unresolved: Vec<UnprovedVerdict>,
@@ -51,8 +53,9 @@ impl AttestedRange {
 }
 
 impl Client {
-    /// Checks the attestations from the number `from` on. If they fall short, a node may have spoiled or withheld some, so those of
-    /// the other nodes are tried. These have to include all that trusted provers did sign: no node can hide a finding that way.
+    /// Checks the attestations from number `from` onwards. If they are invalid or incomplete, the node may have
+    /// corrupted or withheld some, so other nodes are tried. Another node's list is accepted only if it includes every
+    /// genuine attestation from the first list, so that no node can hide a finding.
     pub(super) async fn audit_attestations(
         &self,
         options: &AuditOptions,
@@ -83,7 +86,7 @@ impl Client {
             if !better.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
                 continue;
             }
-            // a node that only lacks the newest ones is behind, and one that has more old ones has pruned later
+            // compare only the overlap, because an honest node may lag behind or may have pruned fewer old attestations
             let begins = first.first().map_or(0, |it| it.number).max(other.first().map_or(0, |it| it.number));
             let [theirs, right] = [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < begins));
             if let Some((_, right)) = theirs.zip(right).find(|(theirs, right)| theirs != right) {
@@ -201,7 +204,8 @@ fn trusted_attestations<'a>(
     chains.into_values().flatten().collect()
 }
 
-/// Checks that a prover's attestations form a chain, whatever their verdicts. Returns what is wrong.
+/// Checks that a prover's attestations form a chain, regardless of their verdicts. Returns a description of the first
+/// defect, if any.
 fn chain_problem(prover: &Party, attestations: &[&Attestation]) -> Option<String> {
     let first = &attestations.first()?.findings;
     if first.statement.first_batch == 1 && first.predecessor != Attestation::NONE {

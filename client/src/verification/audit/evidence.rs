@@ -1,7 +1,7 @@
-//! Replays the evidence of a ledger's nodes, and goes on at another one when a node fails or lies.
+//! Replays the evidence that nodes serve, and switches to another node when one fails or serves false data.
 //!
-//! A replay cannot be taken back, so a second node is asked about each batch first. If it disagrees, or the batch is wrong, all
-//! are asked, and the version that most of them serve counts.
+//! A replayed batch cannot be undone, so each batch is first cross-checked with a second node. If that node disagrees,
+//! or the batch is invalid, all nodes are queried and the version that most of them serve is used.
 
 use checker::collect::TestimonyFault;
 use checker::frontier::Standing;
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::{AuditFault, NodeLie, Replayed, Undo, replay_screened};
 use crate::connection::client::{Client, SecondOpinion, ServedBatch, Witnesses};
 
-/// The signatures of consecutive batches are verified together, until these have so many bytes, or are so many.
+/// The size limit for a group of consecutive batches whose signatures are verified together.
 const GROUP_BYTES_MAX: usize = 1024 * 1024;
 const GROUP_BATCHES_MAX: usize = 512;
 
@@ -29,20 +29,20 @@ pub(super) struct EvidenceReader<'a> {
     witnesses: Witnesses,
     /// How many nodes the ledger is known to have.
     nodes: usize,
-    /// The signatures that were verified.
+    /// The number of signatures verified so far.
     pub(super) signatures: u64,
-    /// The transactions whose signed head the replay confirmed.
+    /// The number of transactions whose signed head the replay confirmed.
     pub(super) client_ordered_transactions: u64,
-    /// The first lie of each node.
+    /// The first instance of false data from each faulty node.
     pub(super) lies: Vec<NodeLie>,
 }
 
 impl Client {
-    /// Replays the batches up to `last_batch` as an audit does, but compares them with neither heads nor attestations. Calls
-    /// `seen` with each record that was accepted. Returns the nodes that lied.
+    /// Replays the batches up to `last_batch` as an audit does, but without checking heads or attestations. Calls
+    /// `on_batch` with each accepted record. Returns the nodes that served false data.
     ///
     /// # Errors
-    /// As [`Self::audit`].
+    /// Fails for the same reasons as [`Self::audit`].
     pub async fn replay_up_to(
         &self,
         last_batch: u64,
@@ -54,10 +54,11 @@ impl Client {
         Ok(reader.lies)
     }
 
-    /// The record of a batch as most nodes serve it, not judged yet, and the nodes that lied about it.
+    /// Returns the version of a batch that most nodes serve, without replaying it, and the nodes that served a false
+    /// version.
     ///
     /// # Errors
-    /// If no node provides it, or it has a false signature that may be one node's doing.
+    /// If no node provides the batch, or it has an invalid signature that a single faulty node may have introduced.
     #[compiled_once]
     pub async fn compared_batch(&self, batch: u64) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
         self.compare_versions(batch, None).await
@@ -66,7 +67,8 @@ impl Client {
     /// Like [`Self::compared_batch`] for the replay's next batch, and also compares its keys with the signing policies.
     ///
     /// # Errors
-    /// As [`Self::compared_batch`], or if it has an unauthorised transaction that may be one node's doing.
+    /// If the batch has an unauthorised transaction that a single faulty node may have introduced, or any error of
+    /// [`Self::compared_batch`].
     #[doc(hidden)]
     #[compiled_once]
     pub async fn compared_next_batch(&self, replay: &Replay) -> Result<(BatchRecord, Vec<NodeLie>), Problem> {
@@ -110,7 +112,7 @@ impl<'a> EvidenceReader<'a> {
         }
     }
 
-    /// Replays every batch up to `last_batch`, and then passes it to `accepted`.
+    /// Replays every batch up to `last_batch`, and passes each replayed batch to `on_accepted`.
     pub(super) async fn replay_up_to(
         &mut self,
         last_batch: u64,
@@ -147,7 +149,7 @@ impl<'a> EvidenceReader<'a> {
         Ok(())
     }
 
-    /// Replays batches from an archive, about which no second node can be asked.
+    /// Replays batches from an archive. They cannot be cross-checked with a second node.
     pub(super) fn replay_archived(
         &mut self,
         records: &[BatchRecord],
@@ -178,7 +180,7 @@ impl<'a> EvidenceReader<'a> {
         }
     }
 
-    /// Up to `count` batches, and the problem with which the evidence ended after them, if it did.
+    /// Reads up to `count` batches. Also returns the error if the evidence stream failed after them.
     async fn next_group(
         &mut self,
         evidence: &mut BoxStream<'static, Result<BatchRecord, Problem>>,
@@ -200,7 +202,8 @@ impl<'a> EvidenceReader<'a> {
         (group, None)
     }
 
-    /// Returns false after the first batch that had to be taken from another node than `source`.
+    /// Cross-checks and replays a group of batches. Stops and returns false after the first batch that had to be taken
+    /// from a node other than `source`.
     async fn replay_group(
         &mut self,
         source: usize,
@@ -244,8 +247,8 @@ impl<'a> EvidenceReader<'a> {
         Ok(replayed)
     }
 
-    /// Asks all nodes for a batch, and replays the version that most of them serve; of several such, the first that is right.
-    /// `refuted` are the versions that were tried already.
+    /// Fetches a batch from all nodes, and replays the version that most of them serve. In a tie, the first valid
+    /// version is used. `refuted` lists the versions that have already failed.
     async fn settle_dispute(
         &mut self,
         source: usize,
@@ -272,7 +275,8 @@ impl<'a> EvidenceReader<'a> {
         for version in most_served(&versions) {
             if let Some(tried) = refuted.iter().position(|(tried, _)| *tried == version.record) {
                 let (_, fault) = refuted.swap_remove(tried);
-                // an only node's wrong outcome is refuted as it stands, but no head covers its signatures and keys
+                // with a single endpoint, a wrong outcome refutes the batch directly, but invalid signatures or keys
+                // need confirmation because no head covers them
                 if self.client.endpoints() > 1 || version.needs_second_node(counterexample(&fault)) {
                     self.require_second_node(version, &reason(&fault)).await?;
                 }
@@ -289,7 +293,8 @@ impl<'a> EvidenceReader<'a> {
         Err(Problem::new(ProblemKind::DoubtfulAnswer, message).into())
     }
 
-    /// A wrong batch is the ledger's only if more than one node serves it, or the ledger has no other.
+    /// Fails unless an invalid batch can be attributed to the ledger rather than to one faulty node: either several
+    /// nodes serve it, or the ledger has only one node.
     async fn require_second_node(&mut self, version: &ServedBatch, why: &str) -> Result<(), Problem> {
         if version.endpoints.len() > 1 || (self.nodes <= 1 && !self.client.has_several_voters().await) {
             return Ok(());
@@ -304,7 +309,8 @@ impl<'a> EvidenceReader<'a> {
         Err(Problem::new(ProblemKind::DoubtfulAnswer, message))
     }
 
-    /// Names the nodes whose version is wrong, or is outnumbered by the chosen one.
+    /// Records as faulty the nodes whose version of a batch is invalid, or is served by fewer nodes than the chosen
+    /// version.
     fn name_liars(&mut self, chosen: &ServedBatch, versions: &[ServedBatch], refuted: &[(BatchRecord, AuditFault)]) {
         for version in versions.iter().filter(|version| version.record != chosen.record) {
             let why = known_fault(version, refuted);
@@ -337,12 +343,13 @@ fn most_served(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {
     versions.iter().take_while(move |version| version.endpoints.len() == most)
 }
 
-/// Ends the audit if the fault is the auditor's own, such as a failing disk.
+/// Returns `Err` for a local fault of the auditor, such as a failing disk, which must abort the audit. Returns `Ok` for
+/// a fault in the evidence.
 fn unless_own(fault: AuditFault) -> Result<AuditFault, AuditFault> {
     if matches!(fault, AuditFault::Problem(_)) { Err(fault) } else { Ok(fault) }
 }
 
-/// Why a version is invalid, if it is among the refuted ones or has a fault that needs no state to detect.
+/// Returns the reason why a version of a batch is invalid, if it is listed in `refuted` or fails stateless validation.
 fn known_fault(version: &ServedBatch, refuted: &[(BatchRecord, AuditFault)]) -> Option<String> {
     let tried = refuted.iter().find(|(tried, _)| *tried == version.record);
     tried.map(|(_, fault)| reason(fault)).or_else(|| version.fault())

@@ -1,8 +1,8 @@
 //! Decides whether a REFUTED or INCONCLUSIVE verdict has been superseded.
 //!
-//! That takes three things: the audit replayed the batch, the required number of trusted provers proved the replayed evidence,
-//! and the operator or the governors removed the key that signed the verdict. An invalid batch never gets this far, because
-//! its replay ends the audit.
+//! A verdict is superseded if the audit replayed the batch, the required number of trusted provers proved the replayed
+//! evidence, and the operator or the governors removed the key that signed the verdict. An invalid batch never reaches
+//! this check, because its replay aborts the audit.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,21 +29,21 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct UnprovedVerdict {
     /// The number of the attestation.
     pub attestation: u64,
-    /// The key that signed it.
+    /// The prover key that signed the attestation.
     pub prover: Party,
-    /// The first batch that it covers.
+    /// The first batch that the attestation covers.
     pub first_batch: u64,
-    /// The last batch that it covers.
+    /// The last batch that the attestation covers.
     pub last_batch: u64,
     /// The verdict, with the prover's reason.
     pub verdict: Verdict,
-    /// Whether the audit replayed all of these batches, and so found them valid.
+    /// Whether the audit replayed all of the covered batches, and therefore found them valid.
     pub is_replayed: bool,
-    /// Whether the required number of trusted provers proved the replayed evidence of all of them.
+    /// Whether the required number of trusted provers proved the replayed evidence of all covered batches.
     pub is_proved_by_others: bool,
     /// Whether the prover saw different evidence than the audit, which points to a faulty node or checkpoint.
     pub has_different_evidence: bool,
-    /// How the audit knows that the key was removed, if it does.
+    /// How the audit knows that the prover's key was removed, or `None` if no removal is known.
     pub removal: Option<ProverRemoval>,
 }
 
@@ -60,7 +60,8 @@ pub enum ProverRemoval {
 }
 
 impl UnprovedVerdict {
-    /// `is_proved` tells whether enough trusted provers proved the replayed evidence of a batch.
+    /// Evaluates an unproved attestation against the replay. `is_proved` returns whether enough trusted provers proved
+    /// the replayed evidence of a batch.
     pub(super) fn assess(found: &Numbered, history: &ReplayedHistory<'_>, is_proved: impl Fn(u64) -> bool) -> Self {
         let (prover, findings) = (found.attestation.prover, &found.attestation.findings);
         let statement = &findings.statement;
@@ -139,7 +140,8 @@ impl Client {
         }
     }
 
-    /// Every prover that any node lists. `None` unless `quorum` nodes respond, or all if the client has fewer.
+    /// Returns every prover that any node lists. Returns `None` unless at least `quorum` nodes respond, or all nodes if
+    /// the client has fewer endpoints.
     async fn configured_provers(&self, quorum: usize) -> Option<BTreeSet<Party>> {
         let nodes = self.each(STATUS_TIMEOUT);
         let responses = join_all(nodes.iter().map(|node| node.proof_status(Consistency::Linearizable))).await;

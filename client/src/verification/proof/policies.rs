@@ -1,4 +1,5 @@
-//! The part of a proof that shows that a transaction's keys were its signers' keys at the time.
+//! Policy statements, which prove that the keys that signed a transaction were authorised by its signers' policies at
+//! the time.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +21,8 @@ const FETCHES_MAX: usize = 8;
 pub(crate) struct TrustedPolicies<'a>(Vec<&'a SignedPolicyStatement>);
 
 impl<'a> TrustedPolicies<'a> {
-    /// Verifies every signature. Nodes sign a statement when it is requested, so the `present` nodes count as well as the receipt's.
+    /// Verifies the statements' signatures, and retains the statements that enough trusted nodes signed. Nodes sign a
+    /// statement on request, so `current_nodes` are trusted as well as the nodes of the receipt.
     pub(crate) fn verify(
         statements: &'a [SignedPolicyStatement],
         nodes: &TrustedNodes,
@@ -42,7 +44,8 @@ impl<'a> TrustedPolicies<'a> {
         Ok(Self(trusted))
     }
 
-    /// Checks each signer that has a policy. Without a log position, the policy may have been in force at any time.
+    /// Checks that each signer with a signing policy satisfied it at `log_position`. Without a log position, a policy
+    /// from any time is accepted.
     pub(super) fn check(&self, received: &ReceivedTransaction, at: Option<Sequence>) -> Result<(), InvalidProof> {
         let body = &received.transaction().body;
         for (party, authorization) in policy_signers(received) {

@@ -1,4 +1,4 @@
-//! An audit against a trust: up to its newest head, with the provers of each epoch, and under its governors.
+//! Audits that use a [`Trust`] for the final head, the provers of each epoch, and the governors.
 
 use ledger::Head;
 use ledger::batch::BatchRecord;
@@ -11,11 +11,12 @@ use crate::connection::client::Client;
 use crate::verification::audit::{AuditFault, AuditOptions, AuditReport, AuditStart};
 
 impl Trust {
-    /// The options of an audit from this batch to the newest head, or to the last batch that enough provers have spoken of. Each batch
-    /// needs the provers of its epoch; raise [`AuditOptions::required`] to ask for more.
+    /// Returns the options for an audit from `first_batch` to the newest head, or to the last batch for which enough
+    /// provers have issued a verdict. Each batch needs the provers of its epoch. Raise [`AuditOptions::required`] to
+    /// require more.
     ///
     /// # Errors
-    /// If no node answers in time, or the newest head is not trusted while a conflict stands.
+    /// If no node responds in time, or the newest head is untrusted because of an unresolved conflict.
     pub async fn audit_options(&self, client: &Client, first_batch: u64) -> Result<AuditOptions, Problem> {
         let nodes = self.nodes_for(&self.newest).map_err(doubtful)?;
         let provers = &self.keys.provers;
@@ -29,12 +30,12 @@ impl Trust {
         Ok(AuditOptions { nodes, provers: self.all_provers(), required: 0, first_batch, last_batch })
     }
 
-    /// As [`Client::audit_report`], but the replay has to lead to the newest head that was seen, so [update](Self::update) first.
-    /// Retired provers count for their time only. It is among the report's problems if the evidence has other governors, or other
-    /// changes, than were followed.
+    /// Runs an audit like [`Client::audit_report`], but the replay must lead to the newest head seen, so call
+    /// [`Self::update`] first. Retired provers are trusted only for their own epochs. The report lists a problem if the
+    /// governors or signed changes in the evidence differ from the trusted state.
     ///
     /// # Errors
-    /// As [`Client::audit`], or if a conflict stands.
+    /// If a conflict is unresolved, or any error of [`Client::audit`].
     pub async fn audit(
         &self,
         client: &Client,
@@ -47,12 +48,13 @@ impl Trust {
         Ok(report)
     }
 
-    /// The newest head, unless a conflict stands.
+    /// Returns the newest head, or an error if a conflict between heads is unresolved.
     pub(crate) fn undisputed_head(&self) -> Result<Head, Problem> {
         self.refuse_conflict().map(|()| self.newest.head).map_err(doubtful)
     }
 
-    /// Adds a problem for each difference between the replayed governance and what this trust has followed.
+    /// Adds a problem to the report for each difference between the replayed governance and the trusted keys and
+    /// changes.
     pub(crate) fn check_governance(&self, report: &mut AuditReport) {
         let unknown = report.changes.iter().filter(|record| {
             let signed = record.change.as_ref().map(DecodedChange::claimed).and_then(DecodedChange::signed);
@@ -80,7 +82,8 @@ impl Trust {
         }
     }
 
-    /// Whether no change that was followed came after this epoch. Only then can an audit that ends in it compare the governors.
+    /// Returns whether the current keys were already in force in `epoch`. Only then can an audit that ends in that
+    /// epoch compare the governors.
     #[must_use]
     pub fn has_present_keys_in(&self, epoch: u64) -> bool {
         self.followed.as_ref().is_none_or(|followed| followed.epoch <= epoch)

@@ -1,4 +1,4 @@
-//! Why something is not trusted.
+//! The error type for trust files and for verification against them.
 
 use std::path::PathBuf;
 
@@ -7,11 +7,11 @@ use proto::Problem;
 
 use super::{Fingerprint, HeadConflict};
 
-/// Why something is not trusted. The message says what to do.
+/// The reason why a head, receipt, key change or trust file was refused. The message includes a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrustFault {
-    /// No node gave what is needed, so nothing was checked.
+    /// No node provided the required data, so nothing was checked.
     #[error(transparent)]
     Problem(#[from] Problem),
     /// A receipt does not prove its outcome.
@@ -20,26 +20,26 @@ pub enum TrustFault {
     /// The trust file cannot be used.
     #[error("the trust file {}: {why}", .path.display())]
     File {
-        /// The file.
+        /// The path of the trust file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the file cannot be used.
         why: String,
     },
-    /// A head is of another ledger.
+    /// A head belongs to another ledger.
     #[error("this is not from the ledger {}, which the trust file is for", crate::transaction::text::quoted_text(.name))]
     OtherLedger {
         /// The name of the trusted ledger.
         name: String,
     },
-    /// The ledger's keys are not those that were expected.
+    /// The ledger's keys do not have the expected fingerprint.
     #[error(
         "the ledger's fingerprint is {found}, not {expected}. Either this is a different ledger, its keys have \
          changed without governors, or a node is faulty. Check the endpoint, and confirm the expected fingerprint"
     )]
     OtherFingerprint {
-        /// The fingerprint of what the nodes say.
+        /// The fingerprint of the keys that the nodes report.
         found: Fingerprint,
-        /// The one that was given.
+        /// The fingerprint that the caller supplied.
         expected: Fingerprint,
     },
     /// Too few trusted nodes have signed a head.
@@ -51,12 +51,12 @@ pub enum TrustFault {
     TooFewNodes {
         /// The head's batch.
         batch: u64,
-        /// Trusted nodes that have signed.
+        /// The number of trusted nodes that signed the head.
         found: usize,
-        /// Those that have to.
+        /// The number of trusted nodes that must sign.
         required: usize,
     },
-    /// Only retired keys have signed a head that is too new for them.
+    /// A head is signed only by keys that were retired before it was created.
     #[error(
         "the head of batch {batch} is signed with keys that were retired after epoch {last_epoch}, but the head \
          is newer than that. Either it is forged, it comes from a cluster that was replaced, or the nodes that \
@@ -65,10 +65,10 @@ pub enum TrustFault {
     RetiredKeys {
         /// The head's batch.
         batch: u64,
-        /// The last epoch for which the keys count.
+        /// The last epoch for which the retired keys are trusted.
         last_epoch: u64,
     },
-    /// A head is from a history that the ledger has left.
+    /// A head belongs to a history that a restore or rollback discarded.
     #[error(
         "the head of batch {batch} belongs to a history that was discarded by a restore or a rollback. Request a \
          new receipt or proof, which is available if the transaction survived"
@@ -77,7 +77,7 @@ pub enum TrustFault {
         /// The head's batch.
         batch: u64,
     },
-    /// The nodes name other keys, and the trusted governors have not signed that.
+    /// The nodes report different keys, and the trusted governors have not signed the change.
     #[error(
         "{cause}.{}\nThe nodes' keys have the fingerprint {found}. Have a governor or another participant \
          confirm it through a channel that is independent of these nodes. Only then run `seriatim trust update \
@@ -85,11 +85,11 @@ pub enum TrustFault {
         .differences.iter().map(|line| format!("\n  {line}")).collect::<String>()
     )]
     Unapproved {
-        /// Why the change is not followed.
+        /// The reason why the key change was not applied.
         cause: &'static str,
         /// How the keys differ.
         differences: Vec<String>,
-        /// The fingerprint of the keys that the nodes name.
+        /// The fingerprint of the keys that the nodes report.
         found: Fingerprint,
     },
     /// The ledger was restored, and its governors have not approved that.
@@ -97,10 +97,11 @@ pub enum TrustFault {
         "the ledger was restored from a backup, and its governors have not approved that yet: try again when they have"
     )]
     AwaitsGovernors,
-    /// What a node says cannot be true.
+    /// A node's response is provably false.
     #[error("{0}: do not use that node, and notify the ledger's operator")]
     FalseAnswer(String),
-    /// The proof that would connect the heads is pruned, and no governor has signed a period that explains it.
+    /// The consistency proof between the heads was pruned, and no governor-signed retention period explains the
+    /// pruning.
     #[error(
         "the ledger has pruned batch {batch}, the last batch recorded in the trust file, so it cannot prove that \
          it continues the same history. To get the proof from its archive, run `seriatim trust update --archive \
@@ -111,7 +112,7 @@ pub enum TrustFault {
         /// The batch of the newest head that was seen.
         batch: u64,
     },
-    /// Two signed heads cannot both be right.
+    /// Two signed heads contradict each other.
     #[error(
         "{0}. Unless it is read-only, the trust file stores both signed heads as evidence. Send it to the \
          ledger's governors or operator. To continue with the ledger's current history, run `seriatim trust \
@@ -121,7 +122,7 @@ pub enum TrustFault {
 }
 
 impl TrustFault {
-    /// Whether asking again, or at other nodes, may help.
+    /// Returns whether retrying, possibly with other nodes, may succeed.
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
         matches!(self, Self::Problem(_) | Self::TooFewNodes { .. } | Self::AwaitsGovernors | Self::FalseAnswer(_))

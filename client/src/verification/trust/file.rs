@@ -1,6 +1,7 @@
-//! A trust on disk, which several processes may share.
+//! The trust file, which stores a [`Trust`] on disk and can be shared by several processes.
 //!
-//! No lock is held while a node is asked. An update is stored only if the file is still what it started from; otherwise it is made again.
+//! Updates use optimistic concurrency control, so no lock is held during requests to nodes. If the file changes during
+//! an update, the update is retried.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -12,16 +13,16 @@ use seams::compiled_once;
 use super::{Acceptance, HeadComparison, Trust, TrustFault, TrustUpdate};
 use crate::connection::client::Client;
 
-/// How often an update is made again because another process was faster. Each time, that one has advanced the file.
+/// The maximum number of update attempts. An attempt is repeated only if another process updated the file first.
 const ATTEMPTS_MAX: u32 = 20;
-/// Everybody whom the umask permits may read it: it has no secret.
+/// The permissions of a new trust file, before the umask. The file contains no secrets.
 const MODE: u32 = 0o666;
 
-/// A trust file. A read-only one works too: what is learned then lasts only as long as this value.
+/// A [`Trust`] that is backed by a file. If the file is read-only, updates are held only in memory.
 #[derive(Debug, Clone)]
 pub struct TrustFile {
     path: PathBuf,
-    /// What the file had when it was last read or written.
+    /// The file's content when it was last read or written.
     stored: Trust,
     trust: Trust,
 }
@@ -30,7 +31,7 @@ impl TrustFile {
     /// Reads a trust file.
     ///
     /// # Errors
-    /// If it is missing, cannot be read, or was edited.
+    /// If the file is missing, cannot be read, or was edited by hand.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, TrustFault> {
         let path = path.into();
         let stored = read_shared(&path)?;
@@ -40,7 +41,8 @@ impl TrustFile {
     /// Writes a new trust file.
     ///
     /// # Errors
-    /// If it cannot be written, or exists and is not empty: it may have evidence.
+    /// If the file cannot be written, or already exists and is not empty. An existing file is never overwritten,
+    /// because it may contain evidence.
     pub fn create(path: impl Into<PathBuf>, trust: Trust) -> Result<Self, TrustFault> {
         let path = path.into();
         let text = trust.to_text().map_err(|why| fault(&path, why))?;
@@ -52,25 +54,26 @@ impl TrustFile {
         Ok(Self { path, stored: trust.clone(), trust })
     }
 
-    /// Where it is.
+    /// The path of the trust file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its content, with all that was learned since it was opened.
+    /// The current trust state, including all updates since the file was opened.
     #[must_use]
     pub const fn trust(&self) -> &Trust {
         &self.trust
     }
 
-    /// Whether the file has all that was learned. If not, it is read-only.
+    /// Returns whether all updates have been written to the file. If not, the file is read-only.
     #[must_use]
     pub fn is_saved(&self) -> bool {
         self.trust == self.stored
     }
 
-    /// As [`Trust::observe`], and stores the head or the conflict. Blocks on the disk.
+    /// Observes a head like [`Trust::observe`], and saves the head or the resulting conflict to the file. Blocks on
+    /// disk I/O.
     ///
     /// # Errors
     /// As [`Trust::observe`], or if the file cannot be used.
@@ -78,7 +81,7 @@ impl TrustFile {
         self.change(|trust| trust.observe(signed))?
     }
 
-    /// As [`Trust::update`], and stores the result or the conflict.
+    /// Updates the state like [`Trust::update`], and saves the result or any conflict to the file.
     ///
     /// # Errors
     /// As [`Trust::update`], or if the file cannot be used.
@@ -114,7 +117,7 @@ impl TrustFile {
         self.adopt(found)
     }
 
-    /// Takes what another process has written.
+    /// Replaces the in-memory state with the file's content if another process has changed the file.
     fn adopt(&mut self, found: Trust) -> Result<(), TrustFault> {
         if found.cluster() != self.stored.cluster() {
             return Err(fault(&self.path, "it was replaced by the trust file of a different ledger"));
@@ -125,7 +128,8 @@ impl TrustFile {
         Ok(())
     }
 
-    /// Applies `change` to the file's present content, and stores the result if the file can be written. It may be called twice.
+    /// Applies `change` to the file's current content, and saves the result if the file is writable. `change` may be
+    /// called twice.
     fn change<T>(&mut self, change: impl Fn(&mut Trust) -> T) -> Result<T, TrustFault> {
         self.read_again()?;
         let mut changed = self.trust.clone();
@@ -150,7 +154,8 @@ impl TrustFile {
     }
 }
 
-/// Applies the update from `before` to `after`, unless more has happened meanwhile than that heads were seen offline.
+/// Applies the update from `before` to `after` to `current`, preserving heads that were observed offline in the
+/// meantime. Returns false if `current` has changed in any other way.
 fn merge(now: &mut Trust, before: &Trust, after: &Trust) -> bool {
     if (Trust { uncompared: before.uncompared.clone(), ..now.clone() }) != *before {
         return false;
@@ -160,7 +165,8 @@ fn merge(now: &mut Trust, before: &Trust, after: &Trust) -> bool {
     true
 }
 
-/// Waits for a writer, because a file that is mounted by itself is written in place.
+/// Reads the file under a shared lock. The lock is needed because an individually mounted file is written in place
+/// rather than replaced atomically.
 fn read_shared(path: &Path) -> Result<Trust, TrustFault> {
     let locked = File::open(path).and_then(|file| file.lock_shared().map(|()| file));
     let found = read(path);

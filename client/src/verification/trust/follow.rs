@@ -1,5 +1,5 @@
-//! Follows changes of keys. A node's list of signed changes is only a claim: it may repeat, leave out or reorder changes, and add some
-//! that were signed and never submitted.
+//! Verifies and applies changes to the trusted keys. A node's list of signed changes is untrusted: it may repeat, omit
+//! or reorder changes, or include changes that were signed but never submitted.
 
 use ledger::governance::{GovernedChange, Quorum, SignedChange};
 use ledger::{Hash, Head};
@@ -8,30 +8,31 @@ use super::history::Restore;
 use super::keys::{LedgerExtent, RetiredKeys};
 use super::{Fingerprint, FollowedChanges, LedgerKeys, Trust, TrustFault};
 
-/// A list of changes in which each is signed by the governors that the one before it names. Who the first ones are is only its own claim.
+/// A verified sequence of changes, each signed by the governors that the previous change appointed. The chain does not
+/// authenticate its first governors.
 #[derive(Debug)]
 pub(super) struct ChangeChain {
     changes: Vec<SignedChange>,
     followed: FollowedChanges,
 }
 
-/// What a node says about the keys.
+/// The ledger's keys as reported by a node, before they are compared with the trusted keys.
 #[derive(Debug)]
 pub(super) enum KeysClaim {
-    /// The ledger has no governors, and these keys.
+    /// The ledger has no governors, and uses these keys.
     Ungoverned(LedgerKeys),
-    /// The last change is the one that was followed last.
+    /// The node's latest governor-signed change has already been applied.
     Unchanged,
-    /// All changes of the governors.
+    /// The node reports different changes. The chain contains all governor-signed changes.
     Changed(ChangeChain),
 }
 
-/// What the trusted governors have signed since, as far as it explains why heads cannot be connected.
+/// Governor-approved restores and retention periods, which can explain why no consistency proof connects two heads.
 #[derive(Debug, Default)]
 pub(super) struct Explanations {
     /// The earliest head to which the ledger was restored.
     pub(super) restored: Option<Head>,
-    /// The shortest time for which history was kept.
+    /// The shortest history retention period that was in force, in milliseconds.
     pub(super) keep_history_ms: Option<u64>,
 }
 
@@ -51,7 +52,7 @@ impl ChangeChain {
             if !previous.map_or(!change.before.has_governors(), |previous| previous.after == change.before) {
                 return wrong("does not continue the previous change");
             }
-            // between two changes, only the nodes that they admit begin epochs
+            // between two signed changes, an epoch can start only when an admitted node joins
             let between = previous.map_or(Some(0), |it| change.epoch.checked_sub(it.epoch)?.checked_sub(1));
             let Some(between) = between else { return wrong("is repeated, or out of order") };
             let Some(left) = joining.checked_sub(between) else { return wrong("follows a change that is withheld") };
@@ -100,7 +101,8 @@ impl FollowedChanges {
 }
 
 impl Trust {
-    /// Takes the keys that a node claims at `head`, if the trusted governors have signed them, or they have the accepted fingerprint.
+    /// Applies the keys that a node reports at `head`, provided that the trusted governors signed them or they match
+    /// the `accepted` fingerprint.
     pub(super) fn follow(
         &mut self,
         claim: &KeysClaim,
@@ -135,7 +137,8 @@ impl Trust {
             }
         };
         let changes = approved.iter().map(|signed| &signed.change);
-        // an approval from before the newest head was not used, or the old cluster has gone on regardless
+        // ignore restore approvals that predate the newest head: they were not used, or the old cluster continued to
+        // run
         let restores = changes.clone().filter(|change| change.prepared_at >= self.newest.head.log_time);
         let explanations = Explanations {
             restored: restores.filter_map(|change| Some(change.restored?.head)).min_by_key(|head| head.batch),
@@ -145,7 +148,8 @@ impl Trust {
         Ok(explanations)
     }
 
-    /// The changes from the first new one on that the present governors have signed; or why there is none.
+    /// Returns the part of `chain` that starts at the first new change signed by the currently trusted governors, or
+    /// the reason why there is no such change.
     fn approved_part<'a>(
         &self,
         followed: &FollowedChanges,
@@ -156,7 +160,7 @@ impl Trust {
         if common == followed.hashes.len() {
             return Ok(others);
         }
-        // a restore has taken changes back, or one that was followed was never submitted
+        // the chains diverge: a restore has reverted changes, or an applied change was never submitted
         let supersedes = |signed: &SignedChange| {
             let (change, governors) = (&signed.change, &self.keys.governors);
             let is_later = match change.after.incarnation == followed.incarnation {
@@ -182,7 +186,7 @@ impl Trust {
         }
     }
 
-    /// Takes the keys that a node claims at `head`, without asking who has signed them.
+    /// Applies the keys that a node reports at `head`, without checking who signed them.
     pub(super) fn take(&mut self, claim: &KeysClaim, head: &Head) {
         let (keys, chain) = match claim {
             KeysClaim::Unchanged => return,
@@ -194,7 +198,7 @@ impl Trust {
         let (mut retired, by_changes): (Vec<_>, Vec<_>) = self.retired.drain(..).partition(|it| it.change.is_none());
         let next = changes.first().map_or_else(|| self.keys.clone(), |first| LedgerKeys::of(&first.change.before));
         if self.followed.is_none() && !old.nodes.keys.is_empty() && are_replaced(&old, &next) {
-            // nobody has signed when they were replaced
+            // no signed change records when the old keys were replaced, so derive a bound from the known epochs
             let replaced_by = changes.first().map_or(head.epoch, |first| first.change.epoch);
             let last_epoch = replaced_by.saturating_sub(1).max(self.newest.head.epoch);
             let last =
@@ -203,7 +207,8 @@ impl Trust {
         }
         self.restores.clear();
         for change in changes.iter().map(|signed| &signed.change) {
-            // new nodes no longer wait to join once their epochs may have been used by another change
+            // this change may use the epochs reserved for joining nodes, so earlier retired keys are not trusted beyond
+            // its epoch
             retired
                 .iter_mut()
                 .filter(|it| it.change.is_some())
@@ -222,7 +227,7 @@ impl Trust {
         (self.retired, self.followed) = (retired, chain.map(|chain| chain.followed.clone()));
     }
 
-    /// Limits the keys of earlier epochs to what came before a head.
+    /// Limits the retired keys of earlier epochs to the batches before `head`.
     pub(super) fn end_retired_before(&mut self, head: &Head) {
         let before = LedgerExtent { batch: head.batch.saturating_sub(1), ..LedgerExtent::of(head) };
         let ended = self.retired.iter_mut().filter(|retired| retired.last.is_none() && retired.last_epoch < head.epoch);
@@ -234,7 +239,8 @@ fn are_replaced(before: &LedgerKeys, after: &LedgerKeys) -> bool {
     (&before.nodes, &before.provers) != (&after.nodes, &after.provers)
 }
 
-/// The keys that a change replaces. If it raises the majority, also the nodes that stay: they sign alone until the new ones have joined.
+/// Returns the keys that a change retires. If the change raises the majority, the result also includes the remaining
+/// nodes with the old threshold, because they sign alone until the new nodes have joined.
 fn retired_by(change: &GovernedChange) -> Vec<RetiredKeys> {
     let (before, after) = (LedgerKeys::of(&change.before), LedgerKeys::of(&change.after));
     let hash: Option<Hash> = Some(change.hash());

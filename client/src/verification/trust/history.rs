@@ -1,4 +1,4 @@
-//! What can be said offline about the history that a head belongs to.
+//! Offline comparison of heads, which detects forks and heads from discarded histories.
 
 use std::fmt;
 
@@ -7,18 +7,19 @@ use ledger::{Head, LogTime, SignedHead};
 
 use super::{Trust, TrustFault};
 
-/// Most heads that wait for the next update. Each takes about a kilobyte of the file, and one call to each node.
+/// The maximum number of observed heads that are queued for the next update. Each head takes about a kilobyte in the
+/// trust file, and one call to each node.
 pub const UNCOMPARED_MAX: usize = 64;
 
-/// Two signed heads that one history does not explain.
+/// Two signed heads that are evidence of a fork or a rollback.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 #[non_exhaustive]
 pub struct HeadConflict {
-    /// How they conflict.
+    /// Whether the conflict is a fork or a rollback.
     pub kind: HeadConflictKind,
     /// The head that was seen first.
     pub known: SignedHead,
-    /// The one that was found then.
+    /// The conflicting head that was observed later.
     pub found: SignedHead,
 }
 
@@ -26,9 +27,10 @@ pub struct HeadConflict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 #[non_exhaustive]
 pub enum HeadConflictKind {
-    /// It is proved that no log has both.
+    /// The heads provably cannot belong to the same log.
     Fork,
-    /// The ledger ends before a head that was seen. The conflict ends by itself if the ledger shows that head after all.
+    /// The ledger ends before a previously seen head. The conflict is resolved automatically if the ledger later proves
+    /// to contain that head.
     Rollback,
 }
 
@@ -54,23 +56,25 @@ impl fmt::Display for HeadConflict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HeadComparison {
-    /// Both have the same log.
+    /// Both heads commit to the same log.
     SameLog,
-    /// They do not contradict each other, but only a node has the proof that connects them. The next update asks for it.
+    /// The heads do not contradict each other, but confirming their consistency needs a proof from a node. The next
+    /// update requests that proof.
     Uncompared,
 }
 
 /// A restore that governors have signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 pub(super) struct Restore {
-    /// The last batch that was kept, and its epoch.
+    /// The last batch that survived the restore.
     pub(super) batch: u64,
     pub(super) epoch: u64,
-    /// Heads name no incarnation. Later batches from before this time are those of the old one.
+    /// When the governors approved the restore. Heads do not record their incarnation, so a head after the restored
+    /// batch but before this time is attributed to the old incarnation.
     pub(super) approved_at: LogTime,
 }
 
-/// Whether no history can have both heads, as far as the heads alone tell.
+/// Returns whether two heads cannot belong to the same history, judging only by their fields.
 pub(super) fn contradict(one: &Head, other: &Head) -> bool {
     let (older, newer) = if one.batch <= other.batch { (one, other) } else { (other, one) };
     (older.batch == newer.batch && older != newer)
@@ -93,29 +97,30 @@ impl Trust {
         &self.uncompared
     }
 
-    /// The conflict that stands.
+    /// The unresolved conflict between two heads, if any.
     #[must_use]
     pub const fn conflict(&self) -> Option<&HeadConflict> {
         self.conflict.as_ref()
     }
 
-    /// The conflicts that a restore or an acceptance has ended.
+    /// Earlier conflicts that were resolved by a restore or an explicit acceptance.
     #[must_use]
     pub fn past_conflicts(&self) -> &[HeadConflict] {
         &self.past_conflicts
     }
 
-    /// Checks a head's signatures, and compares it offline with the heads that were seen. Keeps it for the next update if that does not
-    /// settle it.
+    /// Verifies a head's signatures, and compares it offline with the heads seen before. If the comparison is
+    /// inconclusive, the head is queued for the next update.
     ///
     /// # Errors
-    /// As [`Self::nodes_for`]; if too few have signed; or if it contradicts a head that was seen. The conflict stands from then on.
+    /// Any error of [`Self::nodes_for`], or if too few trusted nodes signed the head. Also fails if the head
+    /// contradicts a known head, in which case the conflict is recorded until it is resolved.
     pub fn observe(&mut self, signed: &SignedHead) -> Result<HeadComparison, TrustFault> {
         self.nodes_for(signed)?;
         let found = self.with_counted_signatures(signed)?;
         let present = self.nodes(&self.keys.nodes);
         let contradicts = |known: &&SignedHead| contradict(&known.head, &found.head);
-        // what retired keys have signed may be a forgery, and refutes nothing
+        // a head signed by retired keys may be forged, so it is not evidence of a fork
         let refuting = self.uncompared.iter().filter(contradicts).find(|known| present.signed(known));
         if let Some(known) = Some(&self.newest).filter(contradicts).or(refuting).cloned() {
             let batch = found.head.batch;
@@ -135,10 +140,11 @@ impl Trust {
         Ok(HeadComparison::Uncompared)
     }
 
-    /// Compares a head that nobody has signed, such as that of a backup, with the newest one.
+    /// Compares an unsigned head, such as that of a backup, with the newest trusted head.
     ///
     /// # Errors
-    /// If it is of another ledger, was lost in a restore, or a conflict stands. `Ok(None)` if the heads contradict each other.
+    /// If the head belongs to another ledger or was lost in a restore, or a conflict is unresolved. Contradictory heads
+    /// yield `Ok(None)` instead.
     pub fn compare_unsigned(&self, head: &Head) -> Result<Option<HeadComparison>, TrustFault> {
         self.check_ledger(head)?;
         self.refuse_conflict()?;
@@ -170,7 +176,8 @@ impl Trust {
         if is_lost && head != newest { Err(TrustFault::Lost { batch: head.batch }) } else { Ok(()) }
     }
 
-    /// Whether a head is from before the ledger left a history, other than by a restore that governors signed. Then nothing but a proof tells which one it belongs to.
+    /// Returns whether `head` may belong to a discarded history, because it predates a past conflict that no
+    /// governor-signed restore explains. Only a consistency proof can then determine its history.
     #[must_use]
     pub fn may_be_lost(&self, head: &Head) -> bool {
         let is_explained = |past: &HeadConflict| {

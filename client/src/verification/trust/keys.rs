@@ -1,4 +1,4 @@
-//! The keys that count, now and earlier, and their fingerprint.
+//! A ledger's current and retired keys, and their fingerprint.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,26 +9,26 @@ use ledger::governance::{GovernedSettings, Quorum};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{ClusterId, Hash, Head, LogTime, Party, Sequence};
 
-/// A fingerprint has eight groups of five digits: 132 bits. So a second preimage is out of reach, and even an operator who chooses both sets
-/// of keys needs 2^66 tries for a collision.
+/// The number of five-digit groups in a fingerprint, which gives 132 bits. A second preimage is infeasible, and even an
+/// operator who chooses both sets of keys needs 2^66 attempts to find a collision.
 const GROUPS: usize = 8;
 const GROUP_DIGITS: usize = 5;
 const GROUP_VALUES: u32 = 100_000;
 
-/// A ledger's governors, nodes and provers, each with the number that has to sign. Where there are no keys, that is 0.
+/// A ledger's governor, node and prover keys, each with a signature threshold. The threshold of an empty set is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize)]
 #[non_exhaustive]
 pub struct LedgerKeys {
-    /// Those who sign changes of keys.
+    /// The governors, who sign changes to the keys.
     pub governors: Quorum,
-    /// Those who sign heads. A majority has to.
+    /// The nodes, a majority of which must sign each head.
     pub nodes: Quorum,
-    /// Those who attest batches.
+    /// The provers, which attest batches.
     pub provers: Quorum,
 }
 
 impl LedgerKeys {
-    /// The keys of these settings.
+    /// Extracts the keys from a ledger's governed settings.
     #[must_use]
     pub fn of(settings: &GovernedSettings) -> Self {
         Self::new(settings.governors.clone(), settings.voters.values().copied(), settings.provers.clone())
@@ -41,7 +41,7 @@ impl LedgerKeys {
         Self { governors, nodes, provers }
     }
 
-    /// Their fingerprint on this ledger.
+    /// Returns the fingerprint of these keys on the given ledger.
     #[must_use]
     pub fn fingerprint(&self, cluster: &ClusterId) -> Fingerprint {
         let hash = tagged_hash(b"seriatim trust 1", &[cluster.as_bytes(), &canonical_bytes(self)]);
@@ -52,7 +52,7 @@ impl LedgerKeys {
         Fingerprint(groups)
     }
 
-    /// What differs in `after`, one sentence each.
+    /// Describes each difference between these keys and `after` in one sentence.
     #[must_use]
     pub fn differences(&self, after: &Self) -> Vec<String> {
         let mut found = Vec::new();
@@ -71,33 +71,34 @@ impl LedgerKeys {
     }
 }
 
-/// The provers that count for something.
+/// A set of trusted provers, and the number of them that must attest a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TrustedProvers {
-    /// Their keys, each once.
+    /// The provers' public keys, without duplicates.
     pub keys: Vec<Party>,
-    /// How many have to agree; 0 if none has to.
+    /// The number of provers that must attest, or 0 if no attestation is required.
     pub required: usize,
 }
 
 impl TrustedProvers {
-    /// So many of these.
+    /// Creates a set in which `required` of the `keys` must attest. Duplicate keys are removed.
     #[must_use]
     pub fn new(keys: impl IntoIterator<Item = Party>, required: usize) -> Self {
         Self { keys: std::collections::BTreeSet::from_iter(keys).into_iter().collect(), required }
     }
 }
 
-/// Nodes and provers that count only for the past.
+/// Former node and prover keys, which are trusted only for the history before their retirement.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
 pub(super) struct RetiredKeys {
     pub(super) nodes: Quorum,
     pub(super) provers: Quorum,
     pub(super) last_epoch: u64,
-    /// The epoch is a signer's own claim. This limits what it can claim with it. `None` until a head of a later epoch is seen.
+    /// The furthest point in the log for which the keys are trusted. This bound is needed because a signer can claim
+    /// any epoch. `None` until a head of a later epoch is seen.
     pub(super) last: Option<LedgerExtent>,
-    /// The change that retired them; `None` if an acceptance did.
+    /// The hash of the signed change that retired the keys, or `None` if an explicit acceptance did.
     pub(super) change: Option<Hash>,
 }
 
@@ -119,7 +120,7 @@ impl RetiredKeys {
     }
 }
 
-/// How far a ledger has come.
+/// The extent of a ledger's log: its last batch, transaction count and log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
 pub(super) struct LedgerExtent {
     pub(super) batch: u64,
@@ -141,8 +142,8 @@ impl LedgerExtent {
     }
 }
 
-/// Forty digits that stand for a ledger's name and its present governors, nodes and provers. It covers no head and no history, so it is the
-/// same for all members who are up to date.
+/// A 40-digit digest of a ledger's name and its current governors, nodes and provers. It does not depend on heads or
+/// history, so all up-to-date participants have the same fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint([u32; GROUPS]);
 
@@ -160,7 +161,7 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// A text that is no fingerprint.
+/// The error returned when a string cannot be parsed as a [`Fingerprint`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a fingerprint has 40 digits, optionally in groups, but this value has {0}")]
 pub struct FingerprintSyntax(String);

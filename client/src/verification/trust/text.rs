@@ -1,5 +1,5 @@
-//! A trust as TOML. Its checksum covers the values, so line ends, comments and the order of keys do not matter. It finds accidents only:
-//! whoever can write the file can also compute it.
+//! The TOML format of a trust file. The checksum covers only the values, so line endings, comments and key order do not
+//! matter. It detects only accidental changes, because anyone who can write the file can recompute it.
 
 use borsh::BorshDeserialize;
 use ledger::governance::Quorum;
@@ -105,7 +105,7 @@ struct RestoreText {
 }
 
 impl Trust {
-    /// The text of a trust file.
+    /// Serialises the trust state as the content of a trust file.
     ///
     /// # Errors
     /// If a number is too large for TOML, which no honest ledger reaches.
@@ -116,7 +116,7 @@ impl Trust {
     /// Reads the text of a trust file.
     ///
     /// # Errors
-    /// If it is no trust file, or was edited. The message says what to do.
+    /// If the text is not a trust file, or was edited by hand. The message includes a remedy.
     pub fn from_text(text: &str) -> Result<Self, String> {
         let text = text.trim_start_matches('\u{feff}');
         let unreadable = |fault: toml::de::Error| {
@@ -143,7 +143,7 @@ impl Trust {
         if ClusterId::of_name(&trust.name) != trust.cluster() {
             return Err(format!("its head belongs to a different ledger: {EDITED}"));
         }
-        // fingerprint, checksum and the readable parts of heads follow from the rest
+        // recompute the derived fields (fingerprint, checksum and head summaries) and compare them with the file
         let (read, expected) = (written(&read)?, written(&TrustText::of(&trust))?);
         let difference =
             read.lines().zip(expected.lines()).find(|(read, expected)| !read.eq_ignore_ascii_case(expected));
@@ -220,7 +220,8 @@ impl QuorumText {
     }
 
     fn read(&self) -> Result<Quorum, String> {
-        // not as parties: a ledger can name 32 bytes that are no key, and its file still has to open
+        // parse the keys as raw bytes, because the file must still open if the ledger lists 32 bytes that are not a
+        // valid public key
         let key = |text: &String| parsed::<Hash>(text).map(|bytes| ledger::Party::from_bytes(*bytes.as_bytes()));
         Ok(Quorum::new(self.required, self.keys.iter().map(key).collect::<Result<Vec<_>, _>>()?))
     }

@@ -1,4 +1,5 @@
-//! Makes and updates a trust from what nodes say. Each node is asked by itself, so that a single one can neither hide nor spoil anything.
+//! Creates and updates a [`Trust`] from the nodes' responses. Each node is queried separately, so that a single faulty
+//! node can neither hide information nor corrupt the result.
 
 use std::time::Duration;
 
@@ -19,27 +20,29 @@ use crate::connection::client::Client;
 
 /// The deadline of each call to a node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one node may take for everything.
+/// The total time allowed for all requests to one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the other nodes may take once one has given a good answer.
+/// How long to wait for the remaining nodes after the first valid response.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A new head gets its signatures within a round of 200 ms. It is asked for this often, with this pause.
+/// The maximum number of polls for a sufficiently signed head. A new head normally receives its signatures within one
+/// 200 ms round.
 const SIGNATURE_POLLS: u32 = 50;
 const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
-/// How often a node is asked again because an epoch began meanwhile. A new ledger begins one for each protocol version.
+/// The maximum number of times that a node is queried again because the epoch changed during the query. A new ledger
+/// starts one epoch per protocol version.
 const CHANGES_MEANWHILE_MAX: u32 = 10;
 const CHANGING: &str = "the ledger's settings are changing";
 
-/// What a person has decided to accept although no trusted governor has signed it.
+/// The changes that a user explicitly accepts although no trusted governor has signed them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Acceptance {
-    /// The keys with this fingerprint.
+    /// Accept the ledger's new keys if they have this fingerprint.
     pub keys: Option<Fingerprint>,
-    /// The history that the ledger has now, although it is not proved to continue what was seen.
+    /// Accept the ledger's current history even if it is not proved to extend the heads seen before.
     pub history: bool,
-    /// To go on with the trusted keys if those of a ledger without governors have changed, for as long as enough of them sign. The change
-    /// is then a warning.
+    /// If the keys of a ledger without governors have changed, continue with the old trusted keys for as long as enough
+    /// of them sign. The change is then reported as a warning.
     pub old_keys: bool,
 }
 
@@ -47,37 +50,37 @@ pub struct Acceptance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Continuity {
-    /// It is proved to continue it.
+    /// The new head is proved to extend the previous head.
     Proved,
-    /// The governors have signed a restore to this batch. What came after it is lost.
+    /// The governors approved a restore to this batch. All later batches were lost.
     Restored(u64),
-    /// The ledger has pruned the proof, as the governors have decided. So it is unknown.
+    /// Continuity is unknown, because the proof was pruned under a retention period that the governors approved.
     Pruned,
-    /// It does not continue it, or that is unknown, and this was accepted.
+    /// Continuity is disproved or unknown, but the user explicitly accepted the new history.
     Accepted,
 }
 
-/// What an update has found.
+/// The result of updating a [`Trust`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TrustUpdate {
     /// How the keys have changed, one sentence each.
     pub differences: Vec<String>,
-    /// The head that was the newest before.
+    /// The newest trusted head before the update.
     pub previous: Head,
-    /// How the newest head relates to it.
+    /// How the new head relates to the previous head.
     pub continuity: Continuity,
     /// How many heads that were seen offline are proved to be in the ledger.
     pub compared: usize,
-    /// Those that are not in it, because it has left their history.
+    /// The heads observed offline that belong to a history that the ledger has discarded.
     pub lost: Vec<Head>,
-    /// Those for which the proof is pruned.
+    /// The heads observed offline whose consistency proofs have been pruned.
     pub pruned: Vec<Head>,
-    /// What was wrong at nodes that others made up for.
+    /// Problems with individual nodes that did not prevent the update, because other nodes responded correctly.
     pub warnings: Vec<String>,
 }
 
-/// Whether the ledger has a head.
+/// The result of checking whether the ledger's history contains a head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Connection {
     Proved,
@@ -85,15 +88,16 @@ enum Connection {
     Broken(HeadConflictKind),
 }
 
-/// A trust as one node would have it.
+/// The trust state that results from one node's responses, with an accompanying value such as the update summary.
 type Candidate<T> = Result<(Trust, T), TrustFault>;
 
 impl Trust {
-    /// Takes the keys that the nodes name. With a fingerprint, the ledger has to have it, or have had it under governors who have signed
-    /// every change since. Without one this is trust on first use: compare [`Self::fingerprint`] with somebody else's.
+    /// Creates a trust state from the keys that the nodes report. If `expected` is given, the ledger must have that
+    /// fingerprint, or have had it before an unbroken chain of governor-signed changes. Otherwise this is trust on
+    /// first use, so compare [`Self::fingerprint`] with another participant's.
     ///
     /// # Errors
-    /// If no node answers, the nodes disagree, or the fingerprint differs.
+    /// If no node responds, the nodes disagree, or the fingerprint differs.
     #[compiled_once]
     pub async fn fetch(client: &Client, expected: Option<Fingerprint>) -> Result<Self, TrustFault> {
         let (trust, (), _warnings) = best_of(client, |node| Self::fetch_at(node, expected)).await?;
@@ -130,10 +134,12 @@ impl Trust {
         Ok((Self { newest, ..trust }, ()))
     }
 
-    /// Follows the changes of keys, advances to the ledger's newest head, and checks that the ledger has every head that was seen.
+    /// Applies key changes, advances to the ledger's newest head, and checks that the ledger's history contains every
+    /// head seen before.
     ///
     /// # Errors
-    /// If that cannot be done. Nothing changes then, except that a conflict stands from then on.
+    /// If the new keys or heads cannot be verified. The state is then unchanged, except that a detected conflict is
+    /// recorded.
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
         match best_of(client, |node| self.update_at(node, acceptance)).await {
@@ -171,7 +177,8 @@ impl Trust {
             Err(unapproved) => return Err(unapproved),
         };
         if !acceptance.history {
-            // A newly approved restore may go back before an earlier one, and then reuses the batches and epochs that it had lost.
+            // A newly approved restore may roll back further than an earlier restore, and then reuses the batch numbers
+            // and epochs that the earlier restore discarded.
             let current = if explanations.restored.is_some() { &next } else { self };
             current.refuse_lost(&found.head)?;
         }
@@ -193,7 +200,7 @@ impl Trust {
         Ok((next, update))
     }
 
-    /// A head that enough nodes have signed, no older than `claimed` and of its epoch.
+    /// Polls for a head that enough trusted nodes have signed, in the same epoch as `claimed` and no older.
     async fn signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
         let mut last =
             TrustFault::TooFewNodes { batch: claimed.batch, found: 0, required: self.keys.nodes.required.into() };
@@ -214,7 +221,7 @@ impl Trust {
         Err(last)
     }
 
-    /// Makes `found` the newest head.
+    /// Checks how `new_head` relates to the newest trusted head, and replaces that head if the relation is acceptable.
     async fn advance(
         &mut self,
         node: &Client,
@@ -242,14 +249,15 @@ impl Trust {
             }
             (Connection::Broken(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
         };
-        // a rollback is found again for as long as it lasts, and a fork is not
+        // a rollback is detected again by every update, but a fork is not, so a recorded fork must be resolved
+        // explicitly
         if let Some(fork) = self.conflict.take().filter(|standing| standing.kind == HeadConflictKind::Fork) {
             let is_undone =
                 explanations.restored.is_some_and(|kept| kept.batch < fork.known.head.batch.min(fork.found.head.batch));
             if !is_undone && !acceptance.history {
                 return Err(TrustFault::Conflict(Box::new(fork)));
             }
-            // `known` is the head that was left
+            // record the abandoned head as the conflict's `known` head
             let is_kept = connect(node, &fork.known.head, &found.head).await? == Connection::Proved;
             self.past_conflicts.push(if is_kept {
                 HeadConflict { known: fork.found, found: fork.known, ..fork }
@@ -261,7 +269,8 @@ impl Trust {
         Ok(continuity)
     }
 
-    /// Connects the heads that were seen offline with the newest.
+    /// Checks each head that was observed offline for consistency with the newest head, and records the results in
+    /// `update`.
     async fn settle_uncompared(
         &mut self,
         node: &Client,
@@ -290,11 +299,11 @@ impl Trust {
         Ok(())
     }
 
-    /// Whether the log of the newest head begins with that of a head which nobody has signed, such as one of a stream; `None` if the
-    /// proof is pruned.
+    /// Returns whether the log of an unsigned head, such as one from a stream, is a prefix of the newest trusted head's
+    /// log. Returns `None` if the proof is pruned.
     ///
     /// # Errors
-    /// If no node gives a valid proof of either.
+    /// If no node provides a valid consistency proof.
     #[compiled_once]
     pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
         self.check_ledger(head)?;
@@ -303,7 +312,7 @@ impl Trust {
     }
 }
 
-/// What a node says about the keys, and the head at which it says so.
+/// Fetches the keys that a node reports, and the head at which it reports them.
 async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, Head), TrustFault> {
     let known = trust.map_or(&[][..], Trust::change_hashes);
     let first = u64::try_from(known.len()).unwrap_or(u64::MAX);
@@ -328,7 +337,7 @@ async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, He
     Ok((KeysClaim::Changed(ChangeChain::verify(changes, &status.head)?), status.head))
 }
 
-/// The same from a program that does not know protocol 8.
+/// Fetches the keys from a node whose binary predates protocol 8, and therefore does not support governors.
 async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, Head), TrustFault> {
     let head = node.head(Consistency::Linearizable).await?.head;
     trust.map_or(Ok(()), |trust| trust.check_ledger(&head))?;
@@ -342,7 +351,7 @@ async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<
     Ok((KeysClaim::Ungoverned(LedgerKeys::new(Quorum::default(), voters, provers)), head))
 }
 
-/// Whether the ledger, whose newest head is `newest`, has the head `known`.
+/// Checks whether the history that ends at `newest` contains the head `known`.
 async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
     if contradict(known, newest) {
         return Ok(Connection::Broken(HeadConflictKind::Fork));
@@ -353,7 +362,7 @@ async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connectio
     connect_logs(node, known, newest).await
 }
 
-/// The same for their logs alone.
+/// Checks whether the log of `known` is a prefix of the log of `newest`, ignoring the heads' other fields.
 async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
     if known.size > newest.size {
         return Ok(Connection::Broken(HeadConflictKind::Rollback));
@@ -368,7 +377,7 @@ async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Conn
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(Connection::Pruned),
         answer => answer?,
     };
-    // a valid proof from another root shows that the newest log began differently
+    // a valid proof with a different old root shows that the newest log has a different prefix
     match verify_consistency(known.size.get(), &proof.old_root, newest.size.get(), &newest.log_root, &proof.hashes) {
         Ok(()) if proof.old_root == known.log_root => Ok(Connection::Proved),
         Ok(()) => Ok(Connection::Broken(HeadConflictKind::Fork)),
@@ -379,7 +388,8 @@ async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Conn
     }
 }
 
-/// Asks every node that answers, and takes the newest good answer. Also returns what was wrong at the others.
+/// Queries every reachable node, and selects the valid result with the newest head. Also returns warnings about the
+/// other nodes.
 async fn best_of<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<(Trust, T, Vec<String>), TrustFault>
 where
     F: Future<Output = Candidate<T>>,
@@ -428,7 +438,8 @@ where
     Ok((trust, found, told.chain(silent).collect()))
 }
 
-/// Checks that the heads of other nodes are in the history of the newest. Those that no node connects now are kept for later.
+/// Checks that the other nodes' heads are in the history of the newest head. Heads for which no proof is available are
+/// queued for the next update.
 async fn with_heads_of(
     client: &Client,
     mut trust: Trust,
@@ -447,7 +458,7 @@ async fn with_heads_of(
     Ok(trust)
 }
 
-/// A fault of one node, without the advice that holds only if all nodes have it.
+/// Formats one node's fault as a warning, omitting advice that applies only if all nodes have the fault.
 fn warning(name: Option<&str>, fault: &TrustFault) -> String {
     let what = if let TrustFault::Conflict(conflict) = fault {
         format!("its log ends at batch {}, before a previously seen head", conflict.found.head.batch)
@@ -463,7 +474,7 @@ fn warning(name: Option<&str>, fault: &TrustFault) -> String {
 
 const FORK_WEIGHT: u8 = 4;
 
-/// Of several nodes' faults, the heaviest is reported.
+/// Ranks a fault by severity. If several nodes fail, the most severe fault is reported.
 fn weight(fault: &TrustFault) -> u8 {
     if let TrustFault::Conflict(conflict) = fault {
         return if conflict.kind == HeadConflictKind::Fork { FORK_WEIGHT } else { 3 };
@@ -471,12 +482,12 @@ fn weight(fault: &TrustFault) -> u8 {
     u8::from(!matches!(fault, TrustFault::Problem(_))) + u8::from(!fault.is_temporary())
 }
 
-/// The answers of the nodes that can be reached, with their names.
+/// Runs `query` against every reachable node, and returns each node's name and result.
 async fn answers<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<Vec<(String, Candidate<T>)>, Problem>
 where
     F: Future<Output = Candidate<T>>,
 {
-    // waits for a first node as long as any call does
+    // wait for at least one reachable node, with the client's normal deadline
     client.fetch_cluster().await?;
     let nodes = client.each(CALL_TIMEOUT).into_iter().zip(client.survey().await?);
     let ask = &ask;

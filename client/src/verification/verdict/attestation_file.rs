@@ -1,16 +1,16 @@
-//! The file with an attestation, as a node hands it out.
+//! Reads attestation files as served by nodes.
 
 use checker::Attestation;
 
 use super::{InvalidFile, content, readable};
 
-/// An attestation whose file says nothing else than its bytes do. Its signature is not verified yet.
+/// An attestation from a file whose human-readable fields match its canonical bytes. The signature is not verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AttestationFile {
     /// The attestation.
     pub attestation: Attestation,
-    /// Its number in the ledger, if the file gives one. Nobody has signed that.
+    /// The attestation's number on the ledger, if the file includes it. No signature covers this number.
     pub number: Option<u64>,
 }
 
@@ -18,7 +18,7 @@ impl AttestationFile {
     /// Reads a file, as bytes, in hexadecimal or as JSON.
     ///
     /// # Errors
-    /// If it has no attestation, or a readable part is false or unknown.
+    /// If the file contains no attestation, or a human-readable field is incorrect or unknown.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
         let (attestation, mut members) = content::read(content, "attestation")?;
         let number = members.get("number").and_then(serde_json::Value::as_u64);

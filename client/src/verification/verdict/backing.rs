@@ -1,16 +1,17 @@
-//! Finds payments that a transaction only claims.
+//! Detects payments that a transaction declares but that do not increase the receiver's balance accordingly.
 //!
-//! A reference may name any output. The ledger sees to it that a receiver who does not sign really gains each payment. Of one who signs,
-//! the output could be its own change, or count twice.
+//! A reference can label any output as a payment. The ledger ensures that a receiver who does not sign gains the full
+//! amount. If the receiver signs, the output could be its own change, or could be counted twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{AssetType, Body, EventKind, Intent, Party, SettlementEvent};
 
-/// The signers that gain less of an asset than the transaction's events and supply changes give them, net.
+/// Returns each signer and asset for which the signer's actual net gain is less than the transaction's events and
+/// supply changes imply.
 pub(super) fn short_signers(body: &Body, events: &[SettlementEvent]) -> BTreeSet<(Party, AssetType)> {
     let Intent::Movements(movements) = &body.intent else { return BTreeSet::new() };
-    // the high and the low half, so that no sum overflows
+    // sum the high and low 64 bits separately, so that no sum overflows
     let mut surplus = BTreeMap::<(Party, AssetType), (i128, i128)>::new();
     let mut add = |party: Party, asset: AssetType, quantity: ledger::Quantity, sign: i128| {
         let (high, low) = surplus.entry((party, asset)).or_default();

@@ -14,12 +14,12 @@ use super::ProofFile;
 use crate::connection::client::Client;
 use crate::verification::proof::TransactionProof;
 
-/// Descriptions that are fetched at once.
+/// The maximum number of asset descriptions that are fetched concurrently.
 const FETCHES_MAX: usize = 8;
 
 impl ProofFile {
-    /// The file for transactions of one settlement, without the attestations that are not about their log: a prover that was wrong
-    /// would otherwise spoil every proof of its batches for ever.
+    /// Builds the proof file for the transactions of one settlement. Attestations that do not match the receipts' log
+    /// are dropped, because a faulty prover would otherwise permanently invalidate every proof of its batches.
     #[must_use]
     pub fn collected(
         subject: Hash,
@@ -36,10 +36,11 @@ impl ProofFile {
 }
 
 impl Client {
-    /// The proof of the settlement to which a party has given this reference, as it stands now. `None` if the ledger knows none.
+    /// Fetches the proof of the current state of the settlement with this party's reference. Returns `None` if the
+    /// ledger has no such settlement.
     ///
     /// # Errors
-    /// If no node answers in time, or the settlement's last transaction was pruned.
+    /// If no node responds in time, or the settlement's last transaction was pruned.
     #[compiled_once]
     pub async fn reference_proof(
         &self,
@@ -58,19 +59,20 @@ impl Client {
         self.add_policies(ProofFile::collected(subject, vec![proof], descriptions)).await.map(Some)
     }
 
-    /// The proof of what has become of terms. `None` if the ledger does not know them.
+    /// Fetches the proof of the current state of these terms. Returns `None` if the ledger has no record of them.
     ///
     /// # Errors
-    /// As [`Self::reference_proof`].
+    /// Fails for the same reasons as [`Self::reference_proof`].
     #[compiled_once]
     pub async fn terms_proof(&self, terms: &TermsId) -> Result<Option<ProofFile>, Problem> {
         self.proof_of_terms(*terms, None).await
     }
 
-    /// The descriptions of those assets that have one. Nodes of older programs sign none.
+    /// Fetches the node-signed description of each asset that has one. Nodes of older versions do not sign
+    /// descriptions, so they yield an empty list.
     ///
     /// # Errors
-    /// If no node answers in time.
+    /// If no node responds in time.
     #[compiled_once]
     pub async fn signed_descriptions(&self, assets: BTreeSet<AssetType>) -> Result<Vec<SignedDescription>, Problem> {
         let fetches = stream::iter(assets).map(|asset| async move { self.signed_description(&asset).await });
@@ -81,7 +83,7 @@ impl Client {
     }
 
     async fn proof_of_terms(&self, terms: TermsId, known: Option<TransactionId>) -> Result<Option<ProofFile>, Problem> {
-        // in this order, so that an end between the two reads is not missed
+        // read the proposal before its status, so that a settlement or refund between the two reads is not missed
         let open = self.proposal(&terms, Consistency::Linearizable).await?;
         let ended_by = self.terms_status(&terms, Consistency::Linearizable).await?.parts().1;
         let locked = open.map(|open| open.allocations).unwrap_or_default();
@@ -118,7 +120,7 @@ impl Client {
     }
 }
 
-/// The transactions that locked what this one takes from the terms.
+/// Returns the transactions that created the allocations of `terms` that the proved transaction spends.
 fn proposals_spent(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
     let intent = ReceivedTransaction::decode(&proof.transaction).map(|it| it.into_transaction().body.intent);
     let Ok(Intent::Movements(movements)) = intent else { return Vec::new() };

@@ -1,4 +1,5 @@
-//! The forms of a file: canonical bytes, hexadecimal, or JSON with those bytes in a member.
+//! Decodes the supported file formats: canonical bytes, hexadecimal text, or JSON with the bytes in a `canonical`
+//! field.
 
 use std::fmt;
 
@@ -10,12 +11,12 @@ use serde_json::{Map, Value};
 use super::InvalidFile;
 use crate::transaction::text::quoted_text;
 
-/// The members of a file's object that are not checked yet.
+/// The fields of a file's JSON object that have not been checked yet.
 pub(super) type Members = Map<String, Value>;
 
 const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
 
-/// The value in a file, and the members beside `canonical` if it is JSON.
+/// Decodes the value in a file. For a JSON file, also returns the fields other than `canonical`.
 pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T, Members), InvalidFile> {
     let as_bytes = match decoded(content, what) {
         Ok(value) => return Ok((value, Members::new())),
@@ -45,7 +46,7 @@ pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T
     }
 }
 
-/// Removes a member with canonical bytes in hexadecimal, and decodes it.
+/// Removes a JSON field that holds canonical bytes in hexadecimal, and decodes it.
 pub(super) fn take<T: BorshDeserialize>(
     members: &mut Members,
     name: &str,
@@ -82,7 +83,7 @@ fn text_of(content: &[u8]) -> Option<String> {
     }
 }
 
-/// JSON in which no object has a member twice: readers disagree on which of the two counts.
+/// A JSON value without duplicate keys. Duplicates are refused because parsers disagree on which value applies.
 struct Unambiguous(Value);
 
 impl<'de> Deserialize<'de> for Unambiguous {

@@ -1,7 +1,8 @@
-//! The member `settlement` of a desk's receipt: the settlement in the desk's own words.
+//! Verifies the `settlement` field of a desk's receipt, which is the desk's unsigned description of the settlement.
 //!
-//! The receipt is that of the last event. What the desk knows from earlier ones is checked against `earlier_transactions`. Older desks
-//! do not send those: then the proposer's reference is checked against the nonce of the terms.
+//! The receipt proves only the settlement's last event. Claims about earlier events are checked against
+//! `earlier_transactions`. Older desks omit that field, in which case the proposer's reference is checked against the
+//! nonce of the terms.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,10 +19,10 @@ use crate::transaction::address_book::AddressBook;
 use crate::transaction::amount::with_decimals;
 use crate::verification::proof::{TrustedPolicies, checked_alone};
 
-/// The last millisecond that RFC 3339 can write.
+/// The latest Unix time, in milliseconds, that RFC 3339 can represent.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Checks the member, and makes its settlement the file's subject.
+/// Checks the `settlement` field against the verified data, and makes that settlement the file's subject.
 pub(super) fn check(
     file: &mut VerifiedFile,
     claimed: &Value,
@@ -60,7 +61,8 @@ pub(super) fn check(
     }))
 }
 
-/// The events of each earlier transaction, which its parties have signed. Nothing shows yet that it has committed.
+/// Verifies the signatures of the `earlier_transactions`, and returns the events of each. This does not prove that the
+/// transactions committed.
 fn earlier_events(
     member: Option<&Value>,
     last: &VerifiedTransaction,
@@ -101,7 +103,7 @@ fn with_proposals(
             if inputs.iter().any(|input| input.origin.transaction == event.transaction) {
                 settlement.learn(event);
             } else if settlement.legs.is_empty() {
-                // the id of the terms vouches for these
+                // the terms id commits to the legs, so they are authentic even if this transaction never committed
                 settlement.legs.clone_from(&event.legs);
             }
         }
@@ -110,13 +112,13 @@ fn with_proposals(
     Ok(settlement)
 }
 
-/// What only the desk vouches for.
+/// The desk's claims that the signed data does not confirm.
 #[derive(Default)]
 struct Notes {
-    /// The parties that its names stand for, if the address book lacks these names.
+    /// The desk's names for parties, where the local address book does not have those names.
     names: BTreeMap<String, Party>,
     members: Vec<String>,
-    /// See [`VerifiedFile::unproved_claims`].
+    /// The claims that no file can prove, which [`VerifiedFile::unproved_claims`] therefore omits.
     caveats: Vec<String>,
 }
 
@@ -150,7 +152,7 @@ struct Claims<'a> {
 
 impl Claims<'_> {
     fn check(&mut self, claimed: &Value) -> Result<(), InvalidFile> {
-        // first, because it tells who is who
+        // check the legs first, because they map the desk's names to parties
         if let Some(legs) = claimed.get("legs") {
             self.legs(legs)?;
         }
@@ -181,7 +183,7 @@ impl Claims<'_> {
         Ok(())
     }
 
-    /// A desk gives an expiry exactly while funds are locked.
+    /// Checks the claimed status. A desk includes an expiry if and only if funds are locked.
     fn status(&mut self, path: &str, claimed: &Value, has_expiry: bool) -> Result<(), InvalidFile> {
         let count = |is_lock| {
             self.events()
@@ -201,7 +203,8 @@ impl Claims<'_> {
         Ok(())
     }
 
-    /// A desk's position is the place of the event. Since 192cb2b7, the digit 1 and a hash of the transaction and its time follow.
+    /// Checks the claimed desk cursor, which encodes the event's log position. Since commit 192cb2b7, desks append the
+    /// digit 1 and a hash of the transaction id and time.
     fn position(&self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
         let settlement = self.settlement;
         let time = (settlement.event != EventKind::Proposed).then_some(settlement.time);
@@ -222,7 +225,8 @@ impl Claims<'_> {
         let newest = head.batch.saturating_sub(u64::from(record.log_time < head.log_time));
         let batch = claimed.as_u64().filter(|batch| (1..=newest).contains(batch));
         let batch = batch.ok_or_else(|| contradiction(path, claimed, &json!(format!("1 to {newest}"))))?;
-        // each later batch of the same millisecond has a later transaction, unless it changes a setting
+        // each later batch in the same millisecond contains at least one later transaction, unless it is a
+        // configuration change
         let is_plausible = record.log_time < head.log_time
             || head.batch - batch < head.size.get().saturating_sub(record.sequence.get());
         let what = format!("that the batch is {batch}");
@@ -297,7 +301,7 @@ impl Claims<'_> {
         Ok(())
     }
 
-    /// `1000.50 USD`, or `1000.50 USD@ISSUER`.
+    /// Checks a claimed amount of the form `1000.50 USD` or `1000.50 USD@ISSUER` against a leg.
     fn amount(&mut self, path: &str, claimed: &Value, Leg { asset, quantity, .. }: &Leg) -> Result<(), InvalidFile> {
         let (number, rest) = claimed.as_str().and_then(|text| text.split_once(' ')).unwrap_or_default();
         let (symbol, issuer) = rest.split_once('@').map_or((rest, None), |(symbol, issuer)| (symbol, Some(issuer)));
@@ -376,7 +380,8 @@ impl Claims<'_> {
             references.iter().filter(|(_, it)| *it == given).map(|(party, _)| *party).collect()
         };
         let mut givers = with_it(&settlement.references);
-        // a desk records a queued sale under a derived reference, and the nonce of the terms confirms the seller's own
+        // a desk records a queued sale under a derived reference, and the nonce of the terms confirms the seller's
+        // original reference
         let offer = format!("{} (offer ", given.as_str());
         let is_committed =
             !givers.is_empty() || settlement.references.iter().any(|(_, it)| it.as_str().starts_with(&offer));

@@ -1,4 +1,4 @@
-//! What the holder of a file expects it to prove: a state, a reference, and exactly these legs.
+//! Expectations that a verified file is checked against: a settlement state, a reference, and an exact set of legs.
 
 use ledger::{AssetType, Leg, Party, Quantity};
 
@@ -10,10 +10,11 @@ use crate::transaction::text::{look_alike, quoted_text};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ExpectedAmount {
-    /// Minor units, which need no description.
+    /// An amount in minor units, which can be compared without an asset description.
     Minor(Quantity),
-    /// Whole units, such as `1000.50`. The file has to prove the asset's decimals. Without a point, the asset must have none, because
-    /// a wallet reads such a number as minor units.
+    /// An amount in whole units, such as `1000.50`. The file must prove the asset's decimals. A number without a
+    /// decimal point is accepted only if the asset has no decimals, because a wallet reads such a number as minor
+    /// units.
     Whole(DecimalAmount),
 }
 
@@ -25,7 +26,7 @@ struct ExpectedLeg {
     asset: AssetType,
 }
 
-/// Selects settlements of a file, and says which state they must have.
+/// Criteria that select settlements in a verified file, and the state that they must have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SettlementExpectation {
     state: Option<ProofVerdict>,
@@ -43,20 +44,20 @@ pub enum UnmetExpectation {
     /// An expected amount cannot be turned into minor units.
     #[error("the expected amount of {} cannot be compared: {why}", .asset.symbol)]
     Amount {
-        /// The asset.
+        /// The asset of the expected amount.
         asset: AssetType,
-        /// The cause.
+        /// The reason why the amount cannot be converted.
         why: String,
     },
     /// No settlement has exactly the expected legs.
     #[error("{0}")]
     Legs(String),
-    /// The verdict is another one.
+    /// The verdict differs from the expected state.
     #[error("the verdict is \"{}\", not \"{}\"", .found.name(), .expected.name())]
     State {
         /// The verdict on the selected settlements.
         found: ProofVerdict,
-        /// The expected one.
+        /// The state that the expectation requires.
         expected: ProofVerdict,
     },
 }
@@ -74,7 +75,8 @@ impl SettlementExpectation {
         Self { state: Some(state), ..self }
     }
 
-    /// Selects the settlements with this reference, or one that looks like it. Anybody can use any reference, so name its party or the legs.
+    /// Selects the settlements with this reference, or a look-alike of it. Any party can use any reference, so also
+    /// specify its `owner` or the legs.
     #[must_use]
     pub fn reference(self, reference: &str, of: Option<Party>) -> Self {
         Self { reference: Some((reference.to_owned(), of)), ..self }
@@ -103,10 +105,11 @@ impl VerifiedFile {
         }
     }
 
-    /// The settlements to show for an expectation, met or not: those with its reference, and of them those with its legs if any has them.
+    /// Returns the settlements to display for an expectation, whether or not it is met. Settlements are filtered by the
+    /// expected reference, and also by the expected legs if any settlement matches them.
     ///
     /// # Errors
-    /// If none has the reference.
+    /// If no settlement has the expected reference.
     pub fn select(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
         let named = self.with_reference(expectation)?;
         Ok(self.with_legs(named.clone(), expectation).unwrap_or(named))

@@ -1,46 +1,46 @@
-//! Why a file proves nothing.
+//! The error type for receipt, proof and attestation files that fail verification.
 
 use ledger::TransactionId;
 
 use crate::verification::proof::InvalidProof;
 
-/// Why a file is refused. The texts are safe to print.
+/// The reason why a file fails verification. The messages are escaped, so they are safe to print.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidFile {
-    /// It is not of the expected kind, or it is damaged.
+    /// The file is corrupt, or is not of the expected kind.
     #[error("{0}")]
     Unreadable(String),
-    /// A readable part differs from what is signed.
+    /// A human-readable field differs from the signed data.
     #[error(
         "the file states that {member} is {claimed}, but the signed data has {signed}. The file was modified: \
          download it again"
     )]
     Contradiction {
-        /// The path of the member of JSON.
+        /// The path of the JSON field that contradicts the signed data.
         member: String,
-        /// Its value in the file.
+        /// The field's value in the file.
         claimed: String,
-        /// The true value.
+        /// The value according to the signed data.
         signed: String,
     },
-    /// Nothing in the file vouches for a readable part.
+    /// The file contains no signed data that confirms a human-readable field.
     #[error("{member} cannot be checked: {why}")]
     Uncheckable {
-        /// The path of the member of JSON.
+        /// The path of the JSON field that cannot be checked.
         member: String,
-        /// What is missing, and what to do.
+        /// A description of the missing data, with a remedy.
         why: String,
     },
-    /// The trusted keys do not count for a head in the file.
+    /// A head in the file cannot be accepted with the trusted keys.
     #[error("{0}")]
     Untrusted(String),
-    /// The proof of one transaction does not hold.
+    /// The proof of one transaction is invalid.
     #[error("{fault} (transaction {transaction})")]
     Transaction {
         /// The transaction that the receipt names.
         transaction: TransactionId,
-        /// What does not hold.
+        /// The reason why the transaction's proof is invalid.
         fault: InvalidProof,
     },
     /// Too few trusted provers have proved a transaction's batch.
@@ -49,14 +49,14 @@ pub enum InvalidFile {
          was created before the provers caught up, download it again"
     )]
     TooFewProvers {
-        /// The transaction.
+        /// The transaction whose batch has too few attestations.
         transaction: TransactionId,
-        /// The different trusted provers that proved its batch.
+        /// The number of distinct trusted provers that proved the transaction's batch.
         found: usize,
-        /// How many have to.
+        /// The number of provers that must prove the batch.
         required: usize,
     },
-    /// Its parts hold or not, but they do not make a proof together.
+    /// The parts of the file are inconsistent with each other, so they do not form a proof.
     #[error("{0}")]
     Inconsistent(String),
 }

@@ -1,14 +1,15 @@
-//! The file with a signed head, as a node hands it out.
+//! Reads signed head files as served by nodes.
 
 use ledger::SignedHead;
 
 use super::{InvalidFile, content, readable};
 use crate::verification::proof::checked_signers;
 
-/// Reads a file, as bytes, in hexadecimal or as JSON. The caller decides whether the nodes that signed it count.
+/// Reads a signed head from binary, hexadecimal or JSON content, and verifies its signatures. The caller must check
+/// that the signers are trusted.
 ///
 /// # Errors
-/// If it has no signed head, one of its signatures does not hold, or a readable part is false or unknown.
+/// If the file contains no signed head, a signature is invalid, or a human-readable field is incorrect or unknown.
 pub fn read_signed_head(content: &[u8]) -> Result<SignedHead, InvalidFile> {
     let (signed, members) = content::read(content, "signed head")?;
     checked_signers(&signed).map_err(|fault| InvalidFile::Inconsistent(fault.to_string()))?;

@@ -1,4 +1,4 @@
-//! Whose signatures count for the heads in a file.
+//! Sources of trusted keys for verifying the heads in a file.
 
 use checker::Attestation;
 use ledger::{Head, Party, SignedHead};
@@ -6,34 +6,36 @@ use ledger::{Head, Party, SignedHead};
 use crate::verification::heads::TrustedNodes;
 use crate::verification::trust::{Trust, TrustFile};
 
-/// Says whom to trust for each head. Errors are sentences for people.
+/// Provides the trusted node and prover keys for each head. Errors are human-readable messages.
 pub trait KeySource {
-    /// The nodes that count for this head. Its signatures are not verified yet.
+    /// Returns the nodes that are trusted to sign `head`. The head's signatures have not been verified yet.
     ///
     /// # Errors
-    /// If no keys count for it.
+    /// If no keys are trusted for this head.
     fn nodes_for(&mut self, head: &SignedHead) -> Result<TrustedNodes, String>;
 
-    /// The provers that count for these attestations, and how many of them have to prove a batch. By default, none.
+    /// Returns the provers that are trusted for these attestations, and how many of them must prove a batch. By
+    /// default, no provers are required.
     fn provers_for(&mut self, _head: &Head, _attestations: &[&Attestation]) -> (Vec<Party>, usize) {
         (Vec::new(), 0)
     }
 
-    /// The nodes that count now, if keys can change. They sign the descriptions that come with a receipt of earlier nodes.
+    /// Returns the currently trusted nodes, if keys can change. Asset descriptions are signed by the current nodes,
+    /// even if former nodes signed the receipt.
     fn present_nodes(&self) -> Option<TrustedNodes> {
         None
     }
 
-    /// Takes note of a head that enough of its nodes have signed.
+    /// Records a head that enough trusted nodes have signed.
     ///
     /// # Errors
-    /// If it contradicts a head that was seen before.
+    /// If the head contradicts a previously seen head.
     fn accept_head(&mut self, _head: &SignedHead) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// The same keys for every head.
+/// A [`KeySource`] that trusts the same keys for every head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FixedKeys {
     nodes: TrustedNodes,
@@ -42,13 +44,13 @@ pub struct FixedKeys {
 }
 
 impl FixedKeys {
-    /// Trusts these nodes, and asks for no prover.
+    /// Trusts these nodes, and requires no attestations.
     #[must_use]
     pub const fn new(nodes: TrustedNodes) -> Self {
         Self { nodes, provers: Vec::new(), provers_required: 0 }
     }
 
-    /// Also requires that so many of these provers have proved each batch.
+    /// Also requires each batch to be proved by at least `required` of these provers.
     #[must_use]
     pub fn with_provers(self, provers: Vec<Party>, required: usize) -> Self {
         Self { provers, provers_required: required, ..self }

@@ -1,4 +1,4 @@
-//! The file with a settlement's proof, in all versions.
+//! Reads, writes and verifies settlement proof files of all format versions.
 
 use checker::Verdict;
 use ledger::Hash;
@@ -16,27 +16,27 @@ const CHECK_WITH: &str = "seriatim verify proof";
 /// Reads and verifies a proof, as `seriatim verify proof` does.
 ///
 /// # Errors
-/// As [`ProofFile::read`] and [`ProofFile::verify`].
+/// Any error of [`ProofFile::read`] or [`ProofFile::verify`].
 pub fn verify_proof(content: &[u8], keys: &mut dyn KeySource) -> Result<VerifiedFile, InvalidFile> {
     ProofFile::read(content)?.verify(keys)
 }
 
-/// The proof of a settlement. It proves nothing before [`Self::verify`].
+/// The proof of a settlement. The content is untrusted until [`Self::verify`] succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProofFile {
-    /// Its transactions, oldest first.
+    /// The settlement's transactions with their proofs, oldest first.
     pub transactions: Vec<TransactionProof>,
-    /// The id of its terms, or of its payment's reference. Version 1 has none.
+    /// The id of the settlement's terms, or of its payment reference. `None` in a version 1 file.
     pub subject: Option<Hash>,
-    /// The descriptions of its assets. Version 1 has none.
+    /// The signed descriptions of the settlement's assets. Empty in a version 1 file.
     pub descriptions: Vec<SignedDescription>,
-    /// The signing policies of its signers. Only version 3 has them.
+    /// Signed statements of the signers' policies. Empty before version 3.
     pub policies: Vec<SignedPolicyStatement>,
 }
 
 impl ProofFile {
-    /// A file of version 2.
+    /// Creates a version 2 proof file, without policy statements.
     #[must_use]
     pub const fn new(subject: Hash, transactions: Vec<TransactionProof>, descriptions: Vec<SignedDescription>) -> Self {
         Self { transactions, subject: Some(subject), descriptions, policies: Vec::new() }
@@ -58,7 +58,7 @@ impl ProofFile {
     /// Reads a file of any version, as bytes, in hexadecimal or as JSON.
     ///
     /// # Errors
-    /// If it is no proof, or has anything that a proof does not have.
+    /// If the content is not a proof file, or has unexpected fields.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
         let (SettlementProof::V1(transactions), mut members) = content::read(content, "proof")?;
         let version = members.remove("version");
@@ -84,7 +84,8 @@ impl ProofFile {
         }
     }
 
-    /// The file as JSON. Programs that know only version 1 can verify it too, unless a signer has a policy.
+    /// Serialises the file as JSON. Verifiers that support only version 1 can verify it too, unless a signer has a
+    /// signing policy.
     #[must_use]
     pub fn to_json(&self) -> String {
         let canonical = canonical_bytes(&SettlementProof::V1(self.transactions.clone()));
@@ -101,10 +102,11 @@ impl ProofFile {
         format!("{file:#}\n")
     }
 
-    /// Verifies everything in it.
+    /// Verifies all transactions, attestations, descriptions and policy statements in the file.
     ///
     /// # Errors
-    /// If a signature or a proof does not hold, too few trusted nodes or provers have signed, or its parts do not belong together.
+    /// If a signature or proof is invalid, too few trusted nodes or provers have signed, or the file's parts are
+    /// inconsistent.
     pub fn verify(&self, keys: &mut dyn KeySource) -> Result<VerifiedFile, InvalidFile> {
         let inconsistent = |why: &str| Err(InvalidFile::Inconsistent(why.to_owned()));
         let records = || self.transactions.iter().map(|proof| &proof.receipt.record);

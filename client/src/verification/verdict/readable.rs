@@ -1,6 +1,7 @@
-//! The readable parts that a file may have, made anew from what is signed, and their comparison with those that it has.
+//! Regenerates a file's human-readable JSON fields from its signed data, and compares them with the fields in the file.
 //!
-//! A member may be missing: that states nothing. One that is not known is refused, since people would read it.
+//! A missing field is allowed, because it claims nothing. An unknown field is refused, because a reader might rely on
+//! it.
 
 use checker::{Attestation, Frontier, Verdict};
 use ledger::identifier::canonical_bytes;
@@ -10,12 +11,13 @@ use serde_json::{Value, json};
 use super::InvalidFile;
 use crate::transaction::text::visible_text;
 
-/// Lines of a reason's number and a meaning or an advice, as earlier releases wrote them. Receipts keep their wording for ever.
+/// The explanations and advice for rejection codes as earlier releases worded them, one code and text per line. Old
+/// receipts contain these wordings, and must remain valid.
 const EARLIER_WORDINGS: &str = include_str!("earlier_wordings.txt");
-/// Characters of a value in a message: enough for an asset with its issuer.
+/// The maximum number of characters of a value in an error message, which is enough for an asset with its issuer.
 const SHOWN_MAX: usize = 150;
 
-/// Checks that all of `claimed` is in `signed`.
+/// Checks recursively that every field of `claimed` has the same value in `signed`.
 pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(), InvalidFile> {
     match (claimed, signed) {
         (Value::Object(claimed), Value::Object(signed)) => claimed.iter().try_for_each(|(name, claimed)| {
@@ -37,7 +39,8 @@ pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(),
     }
 }
 
-/// Letter case does not matter in hexadecimal, but it does in a reference that looks like it.
+/// Returns whether two hexadecimal identifiers are equal, ignoring case. References are excluded, because they are
+/// case-sensitive even if they look hexadecimal.
 fn is_same_identifier(path: &str, claimed: &str, signed: &str) -> bool {
     let is_identifier = signed.len() >= 64 && signed.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_identifier && !path.ends_with("reference") && claimed.eq_ignore_ascii_case(signed)
@@ -63,7 +66,7 @@ pub(super) fn cut(text: &str) -> String {
     format!("{}{}", visible_text(&shown), if shown.len() < text.len() { "…" } else { "" })
 }
 
-/// `claimed` only chooses among the wordings of a reason.
+/// Renders a receipt as JSON. `claimed` is used only to choose between the current and earlier wordings of a rejection.
 pub(super) fn receipt(receipt: &Receipt, events: &[SettlementEvent], claimed: &Value) -> Value {
     json!({
         "record": record(&receipt.record, &claimed["record"]["reason"]),

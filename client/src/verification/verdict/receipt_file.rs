@@ -1,4 +1,4 @@
-//! The file with a receipt, as a node, a wallet or a desk hands it out.
+//! Reads and verifies receipt files from nodes, wallets and desks.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, desk_rece
 use crate::transaction::address_book::AddressBook;
 use crate::verification::proof::{TrustedPolicies, checked_receipt, checked_transaction};
 
-/// A receipt, and all else that its file says. It proves nothing before [`Self::verify`].
+/// A receipt with the other content of its file. The content is untrusted until [`Self::verify`] succeeds.
 #[derive(Debug, Clone)]
 pub struct ReceiptFile {
     receipt: Receipt,
@@ -26,10 +26,10 @@ impl ReceiptFile {
     /// Reads a file, as bytes, in hexadecimal or as JSON.
     ///
     /// # Errors
-    /// If it has no receipt.
+    /// If the content is not a receipt file.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
         let (receipt, mut readable) = content::read(content, "receipt")?;
-        // generated clients write null for what is left out
+        // generated clients write null for omitted fields
         readable.retain(|_, value| !value.is_null());
         let transaction = readable.remove("transaction_canonical");
         let transaction = transaction.map(|text| content::hexadecimal("transaction_canonical", &text)).transpose()?;
@@ -44,10 +44,12 @@ impl ReceiptFile {
         &self.receipt
     }
 
-    /// Verifies everything in it. A desk's names for parties are compared with the book, as far as that has them.
+    /// Verifies the receipt and all other content of the file. A desk's names for parties are compared with the address
+    /// book if it contains them.
     ///
     /// # Errors
-    /// If a signature or a proof does not hold, too few trusted nodes have signed, or a readable part is false or cannot be checked.
+    /// If a signature or proof is invalid, too few trusted nodes have signed, or a human-readable field is incorrect or
+    /// cannot be checked.
     pub fn verify(&self, keys: &mut dyn KeySource, book: &AddressBook) -> Result<VerifiedFile, InvalidFile> {
         let mut readable = self.readable.clone();
         let (settlement, earlier) = (readable.remove("settlement"), readable.remove("earlier_transactions"));

@@ -1,4 +1,4 @@
-//! From the events in a file to its settlements, each with its state.
+//! Derives the settlements in a file, and their states, from the file's events.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use super::backing::short_signers;
 use crate::transaction::netted::as_netted_payment;
 use crate::transaction::text::quoted_text;
 
-/// What a file establishes. Only `Settled` is final: a file cannot show what came after it.
+/// The state that a file proves. Only `Settled` is final, because a file cannot show later events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProofVerdict {
     /// Every leg was paid.
     Settled,
-    /// Funds were locked to terms. The file cannot tell what became of them.
+    /// Funds were allocated to the terms. The file does not show whether they later settled or were refunded.
     Proposed,
     /// A party rejected the terms, which returned funds.
     Rejected,
     /// A payer took its funds back.
     Withdrawn,
-    /// Funds returned after their expiry.
+    /// The allocated funds expired and were refunded.
     Expired,
     /// The settlements are in different states.
     Mixed,
@@ -61,29 +61,29 @@ impl ProofVerdict {
     }
 }
 
-/// A payment or terms, as far as a file shows them.
+/// A payment or trade, with the details that a verified file proves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProvedSettlement {
-    /// The id of the terms, or of the payment's reference; for a payment without one, that of its transaction.
+    /// The id of the terms, or of the payment's reference. A payment without a reference uses its transaction id.
     pub id: Hash,
-    /// One of `Settled`, `Proposed`, `Rejected`, `Withdrawn` and `Expired`.
+    /// The settlement's state: `Settled`, `Proposed`, `Rejected`, `Withdrawn` or `Expired`.
     pub state: ProofVerdict,
-    /// The event that gave it this state.
+    /// The kind of event that produced the settlement's state.
     pub event: EventKind,
-    /// The transaction of that event.
+    /// The transaction that produced the settlement's state.
     pub transaction: TransactionId,
-    /// The log time of that transaction.
+    /// The log time at which the settlement reached its state.
     pub time: LogTime,
     /// The terms; `None` for a payment, unless it was netted.
     pub terms: Option<TermsId>,
-    /// Empty if the file has only a withdrawal or an expiry, which do not reveal the terms.
+    /// The settlement's legs. Empty if the file contains only a withdrawal or an expiry, which do not reveal the terms.
     pub legs: Vec<Leg>,
     /// The references in the file, oldest first.
     pub references: Vec<(Party, SettlementReference)>,
-    /// What that event locked or returned.
+    /// The allocations that were created or refunded when the settlement reached its state.
     pub allocations: Vec<Allocation>,
-    /// The place of its first transaction in the file.
+    /// The log position of the settlement's first transaction in the file.
     pub first_sequence: Sequence,
 }
 
@@ -115,7 +115,7 @@ impl ProvedSettlement {
         self.learn(event);
     }
 
-    /// Takes the legs and references of one of its events.
+    /// Adds the legs and references from one of the settlement's events.
     pub(super) fn learn(&mut self, event: &SettlementEvent) {
         if self.legs.is_empty() {
             self.legs.clone_from(&event.legs);
@@ -127,7 +127,8 @@ impl ProvedSettlement {
         }
     }
 
-    /// The payment of a transaction without events, if it does nothing else, and one party pays for all that others gain.
+    /// Infers a payment from a transaction without events. Returns `None` unless the transaction only moves or issues
+    /// one asset from a single payer.
     fn without_reference(record: &OutcomeRecord, body: &Body) -> Option<Self> {
         let (event, legs) = match &body.intent {
             Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
@@ -180,7 +181,8 @@ pub(super) fn id_of(event: &SettlementEvent) -> Hash {
     })
 }
 
-/// The settlements of transactions that are in the ledger's order, by their ids. And a sentence for each payment that is only claimed.
+/// Groups the events of `transactions`, which must be in log order, into settlements sorted by id. Also returns a
+/// message for each payment that was omitted because its receiver gains less than the stated amount.
 pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<ProvedSettlement>, Vec<String>) {
     let (mut found, mut claimed) = (BTreeMap::new(), Vec::new());
     for VerifiedTransaction { receipt, events, transaction, .. } in transactions {
@@ -199,7 +201,7 @@ pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<Prove
                 continue;
             }
             let id = id_of(event);
-            // a reference that the ledger has forgotten can name a second payment, which is not the first one again
+            // a pruned reference can be reused, so distinguish payments with the same reference by log position
             let payment = event.terms.is_none().then_some(event.sequence);
             let blank = || ProvedSettlement::blank(id, event.kind, &receipt.record);
             found.entry((id, payment)).or_insert_with(blank).add(event, &receipt.record);

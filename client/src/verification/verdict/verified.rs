@@ -1,4 +1,4 @@
-//! A file whose signatures and readable parts hold.
+//! The result of verifying a receipt or proof file's signatures and human-readable fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +11,25 @@ use super::settlement::settlements_of;
 use super::{InvalidFile, ProofVerdict, ProvedSettlement};
 use crate::verification::heads::TrustedNodes;
 
-/// A transaction whose receipt holds.
+/// A transaction whose receipt has been verified.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct VerifiedTransaction {
-    /// Its outcome in a signed log.
+    /// The receipt that proves the transaction's outcome.
     pub receipt: Receipt,
-    /// The transaction, whose signatures hold. A receipt may come without it.
+    /// The transaction with verified signatures, or `None` if the receipt file does not include it.
     pub transaction: Option<ReceivedTransaction>,
-    /// What it did.
+    /// The settlement events that the transaction produced.
     pub events: Vec<SettlementEvent>,
-    /// The nodes that count for the receipt's head.
+    /// The nodes that are trusted to sign the receipt's head.
     pub nodes: TrustedNodes,
-    /// How many of them signed it.
+    /// The number of trusted nodes that signed the receipt's head.
     pub signatures: usize,
     /// The number of trusted provers.
     pub provers_trusted: usize,
-    /// Those that proved its batch.
+    /// The trusted provers that proved the transaction's batch.
     pub provers: BTreeSet<Party>,
-    /// Those of them that also verified all signatures in that batch.
+    /// The trusted provers that proved the batch and also verified all of its signatures.
     pub signature_provers: BTreeSet<Party>,
 }
 
@@ -45,38 +45,41 @@ pub enum MinorUnits {
     /// Too few trusted nodes signed the description.
     #[error("{found} of the trusted nodes signed its description, but {required} are required")]
     TooFewSignatures {
-        /// The different trusted nodes that signed.
+        /// The number of distinct trusted nodes that signed the description.
         found: usize,
-        /// How many have to.
+        /// The number of trusted nodes that must sign.
         required: usize,
     },
-    /// The description came too late for this settlement.
+    /// The issuer had not yet described the asset when the settlement began.
     #[error("the amount was agreed before its issuer gave it {decimals} decimals")]
     DescribedLater {
-        /// The decimals that it has since.
+        /// The decimals in the later description.
         decimals: u8,
     },
 }
 
-/// What a receipt or a proof establishes. Ask it for its [verdict](Self::verdict), or hold it to an [expectation](Self::expect).
+/// The facts that a verified receipt or proof establishes. Read its [verdict](Self::verdict), or check it against an
+/// [expectation](Self::expect).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct VerifiedFile {
-    /// Its transactions, oldest first; at least one.
+    /// The file's transactions, oldest first. There is at least one.
     pub transactions: Vec<VerifiedTransaction>,
-    /// All settlements in them. One transaction may carry hundreds.
+    /// All settlements in the file's transactions. One transaction may contain hundreds.
     pub settlements: Vec<ProvedSettlement>,
     /// The id of the settlement that the file is about, if it names one.
     pub subject: Option<Hash>,
-    /// What the file says, or leaves open, that could not be checked and does not enter the verdict. Sentences that are safe to print.
+    /// Descriptions of the claims in the file that could not be checked and do not affect the verdict. They are safe to
+    /// print.
     pub unchecked: Vec<String>,
-    /// The sentences of `unchecked` that agree with the evidence as far as any file can show.
+    /// The entries of `unchecked` that are consistent with the evidence, but that no file can prove.
     pub(super) caveats: Vec<String>,
     descriptions: BTreeMap<AssetType, Result<FirstDescription, MinorUnits>>,
 }
 
 impl VerifiedFile {
-    /// Verifies the descriptions, with the nodes of the last transaction or the present ones.
+    /// Builds the result from verified transactions, and verifies the asset descriptions against the last transaction's
+    /// trusted nodes or `current_nodes`.
     pub(super) fn of(
         transactions: Vec<VerifiedTransaction>,
         signed: &[SignedDescription],
@@ -108,10 +111,11 @@ impl VerifiedFile {
         Ok(Self { transactions, settlements, subject: None, unchecked, caveats: Vec::new(), descriptions })
     }
 
-    /// What the file states without evidence. `seriatim verify --strict` requires that there is nothing.
+    /// Returns the claims that the file makes without evidence. `seriatim verify --strict` requires this list to be
+    /// empty.
     ///
-    /// These are the sentences of [`Self::unchecked`], except two that no file can prove: that a proposal has not ended since, and
-    /// a desk's batch number if it is within the bounds that the signed head sets.
+    /// The claims are the entries of [`Self::unchecked`], except two that no file can prove: that a proposal is still
+    /// open, and a desk's batch number if it is within the bounds that the signed head sets.
     #[must_use]
     pub fn unproved_claims(&self) -> Vec<&str> {
         let lacks_transaction = self.transactions.iter().any(|it| it.transaction.is_none());
@@ -121,19 +125,20 @@ impl VerifiedFile {
             .collect()
     }
 
-    /// The settlements that the file is about: its subject, or else all.
+    /// Returns the settlements that match the file's subject, or all settlements if the file has no subject.
     #[must_use]
     pub fn about(&self) -> Vec<&ProvedSettlement> {
         self.settlements.iter().filter(|it| self.subject.is_none_or(|subject| it.id == subject)).collect()
     }
 
-    /// The verdict on what the file is [about](Self::about). It says nothing of who paid what: [`Self::expect`] does.
+    /// Returns the verdict on the settlements that the file is [about](Self::about). The verdict does not check parties
+    /// or amounts: use [`Self::expect`] for that.
     #[must_use]
     pub fn verdict(&self) -> ProofVerdict {
         self.verdict_on(&self.about())
     }
 
-    /// The verdict on some of its settlements.
+    /// Returns the combined verdict on the given settlements of this file.
     #[must_use]
     pub fn verdict_on(&self, settlements: &[&ProvedSettlement]) -> ProofVerdict {
         match settlements {
@@ -149,7 +154,7 @@ impl VerifiedFile {
     /// The first description of an asset.
     ///
     /// # Errors
-    /// If the file has none that enough trusted nodes signed.
+    /// If the file has no description of the asset that enough trusted nodes signed.
     pub fn description(&self, asset: &AssetType) -> Result<&FirstDescription, MinorUnits> {
         self.descriptions.get(asset).ok_or(MinorUnits::Undescribed)?.as_ref().map_err(|why| *why)
     }
@@ -157,7 +162,7 @@ impl VerifiedFile {
     /// The decimals of an asset in one settlement.
     ///
     /// # Errors
-    /// If the file does not prove that the asset had them by then.
+    /// If the file does not prove that the asset was described before the settlement began.
     pub fn decimals(&self, settlement: &ProvedSettlement, asset: &AssetType) -> Result<u8, MinorUnits> {
         let first = self.description(asset)?;
         let decimals = first.description.decimals;

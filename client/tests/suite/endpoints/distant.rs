@@ -1,4 +1,4 @@
-//! A client moves to the endpoint that commits fastest. All times are those of a paused clock.
+//! Tests that a client moves to the endpoint that commits fastest. The tests use a paused clock.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::host::{FreezableNode, builder, issue};
 
-/// The node that a client ends up with. It starts at node 1.
+/// Submits several transactions, starting at node 1, and returns the id of the node that the client uses afterwards.
 async fn chosen_node(round_trips_ms: [u64; 3], leader: u64, is_pipelined: bool) -> usize {
     let ledger = LocalLedger::new("distant");
     let hosts = round_trips_ms.map(|_| FreezableNode::of(&ledger, Some(1)));

@@ -1,4 +1,4 @@
-//! A frozen node is left at once, and a slow one is not. All times are those of a paused clock.
+//! Tests that a client fails over quickly from a frozen node, but stays with a slow node. The tests use a paused clock.
 
 use std::time::Duration;
 
@@ -155,7 +155,7 @@ async fn a_client_on_a_congested_line_stops_switching_nodes() {
     let (_, hosts, client) = cluster(2);
     let transaction = issue(&client).await;
     hosts.iter().for_each(|host| host.change(|behaviour| behaviour.answer_time = Duration::from_secs(8)));
-    // whichever node has got the transaction last answers inquiries late
+    // the node that most recently received the transaction responds slowly to probes
     let congest = async {
         loop {
             for (position, host) in hosts.iter().enumerate() {

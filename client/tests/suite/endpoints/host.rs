@@ -1,4 +1,4 @@
-//! An address, and whichever node runs there at the moment.
+//! A mock endpoint whose node can be frozen, slowed down or replaced.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,7 +20,8 @@ use tokio::time::sleep;
 
 type Answer<T> = BoxFuture<'static, Result<T, Problem>>;
 
-/// Like a node of an older version, it answers whomever a call is for.
+/// A mock endpoint that can be frozen. Like a node of an older version, it responds regardless of which ledger a call
+/// is addressed to.
 #[derive(Debug, Clone)]
 pub(crate) struct FreezableNode(Arc<HostState>);
 
@@ -41,9 +42,9 @@ pub(crate) struct Behaviour {
     /// Replaces the ids that the node reports.
     pub(crate) node_and_leader: Option<(u64, u64)>,
     pub(crate) inquiry_time: Duration,
-    /// How long every other answer takes.
+    /// The latency of all responses other than `get_cluster` probes.
     pub(crate) answer_time: Duration,
-    /// The ledger that the client last wanted its calls to name.
+    /// The ledger to which the client most recently addressed its calls.
     pub(crate) addressee: Option<Addressee>,
 }
 
@@ -91,7 +92,7 @@ impl FreezableNode {
         self.0.inquiries.load(Ordering::SeqCst)
     }
 
-    /// Calls and streams besides inquiries.
+    /// The number of calls and streams received, excluding `get_cluster` probes.
     pub(crate) fn calls(&self) -> usize {
         self.0.calls.load(Ordering::SeqCst)
     }
@@ -172,7 +173,7 @@ impl LedgerApi for FreezableNode {
     }
 }
 
-/// Counts up, so that a client starts with its first endpoint and its nonces differ.
+/// A counter used as an entropy source, so that a client starts with its first endpoint and its nonces differ.
 #[derive(Debug, Default)]
 struct CallCounter(AtomicUsize);
 

@@ -1,4 +1,4 @@
-//! A client uses one ledger, in one incarnation.
+//! Tests that a client uses only one ledger and one incarnation, even if its endpoints lead to others.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ async fn a_client_adopts_its_ledgers_first_incarnation_and_refuses_later_ones() 
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     assert!(submitter.submit(issue(&client).await).await.is_committed());
     hosts[0].change(|behaviour| behaviour.incarnation = Some(1));
-    // the pipeline is never idle, and never opened again
+    // keep the pipeline busy, so that it is never idle and never reconnects
     for _ in 0..60 {
         sleep(Duration::from_millis(100)).await;
         assert!(submitter.submit(issue(&client).await).await.is_committed());

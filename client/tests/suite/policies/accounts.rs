@@ -11,7 +11,8 @@ use futures::future::{join_all, try_join_all};
 use super::{HOUR, keys, public, rotate};
 use crate::support::key;
 
-/// Alice (key 1) has 1,000 USD. Bob (key 2) has 50 BOND, and his account also holds the keys 12 and 13.
+/// Two funded accounts: Alice (key 1) has 1,000 USD, and Bob (key 2) has 50 BOND. Bob's account also holds keys 12 and
+/// 13.
 struct Venue {
     local: LocalLedger,
     alice: Account,

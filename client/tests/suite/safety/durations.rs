@@ -28,7 +28,7 @@ async fn unlimited_settings_do_not_overflow() {
     {
         let strategy = open(&fixture.client, key(2), &config, &options).await.unwrap();
         let payments: Vec<_> = (0..4).map(|_| strategy.settle(fixture.payment_to_bob(1))).collect();
-        // a burst ends when no further request can arrive
+        // with an unlimited linger time, pending requests are flushed only when the strategy is dropped
         drop(strategy);
         try_join_all(payments).await.unwrap();
     }

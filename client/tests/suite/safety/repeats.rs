@@ -16,7 +16,7 @@ async fn an_account_reports_a_repeated_proposal_or_acceptance() {
     assert_eq!(reason(&alice.propose(&terms, fixture.in_a_minute()).await.unwrap().0), "NoteRepeated");
     let winner = committed(bob.settle(&proposal).await.unwrap());
     assert_eq!(reason(&fixture.bob.settle(&proposal).await.unwrap()), "TermsSettled");
-    // first Bob's funds are missing, then only the proposal
+    // in the first round, Bob's funds and the proposal are both spent; in the second, only the proposal is
     for _ in 0..2 {
         let again = bob.settle(&proposal).await.unwrap();
         assert_eq!(again.rejection(), Some(&Rejection::NoteRepeated { note: 0, winner }));

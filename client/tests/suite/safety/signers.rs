@@ -12,17 +12,17 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{ClientFixture, key, quantity, symbol};
 
-/// Signs for Alice.
+/// A mock external signer for Alice, with a choice of misbehaviours.
 #[derive(Debug, Clone)]
 enum KeyService {
-    /// Takes longer than the client's deadline.
+    /// The signer responds correctly, but only after the client's deadline.
     Slow,
     Silent,
     Substituting(Box<Prepared>),
 }
 
 impl KeyService {
-    /// Each behaviour, with the error that it causes.
+    /// Returns each signer behaviour with the error code that it should cause, if any.
     async fn cases(fixture: &ClientFixture) -> [(Self, Option<u16>); 3] {
         let (alice, mut other) = (key(2).party(), fixture.client.begin().await.unwrap());
         other.issue(AssetType { issuer: alice, symbol: symbol("X") }, alice, quantity(1));

@@ -1,4 +1,5 @@
-//! An unknown outcome never claims to have had no effect, and cancelling a call loses nothing.
+//! Tests that an unknown outcome is never reported as having no effect, and that a cancelled payment can still be
+//! resolved.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Strategies that keep counterparties apart, as on a private ledger.
+//! Tests of strategies that use separate transactions for different counterparties, as on a private ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use ledger::Quantity;
 
 use super::fixture::{HOLDING, StrategyFixture};
 
-/// Pays these quantities at once, to five receivers in turn.
+/// Pays these quantities concurrently, distributing them round-robin over five receivers.
 async fn pay_in_turn(config: &str, quantities: &[i128]) -> Vec<Result<Settled, Unsettled>> {
     let fixture = StrategyFixture::open(None).await;
     fixture.client.separate_counterparties();

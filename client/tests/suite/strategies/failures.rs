@@ -180,7 +180,7 @@ async fn a_single_request_does_not_linger_on_a_fast_ledger() {
     };
     let fixture = StrategyFixture::open(Some(quick)).await;
     let strategy = fixture.strategy("batching:50").await;
-    // the strategy learns from the first one how fast transactions are
+    // the first request gives the strategy its estimate of the commit latency
     for (proposal, most) in fixture.proposals(&[5; 3]).await.into_iter().zip([100, 1, 1]) {
         let started = tokio::time::Instant::now();
         assert!(strategy.settle(Request::Settle(proposal)).await.is_ok());
@@ -214,7 +214,7 @@ async fn a_strategy_with_a_slow_clock_learns_the_time_from_the_ledger() {
         let strategy = client::strategy::open(&client, fixture.hot.clone(), &parsed, &options).await.unwrap();
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
-        // an expired transaction is no request's fault, so no batch is split up because of it
+        // a transaction's expiry is not caused by any one request, so the strategy must not split the batch
         let metrics = strategy.metrics();
         assert!(metrics.transactions <= metrics.committed + 4, "{config}: {metrics:?}");
     }
@@ -234,7 +234,7 @@ async fn a_lost_race_is_retried_with_other_positions() {
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
         assert_eq!(held, HOLDING - 100, "{config}");
-        // these two use positions that the ledger has just shown, or none at all
+        // `split` reads fresh positions and `bookkeeping` spends none, so neither can lose the race
         let races = config != "split" && !config.starts_with("bookkeeping");
         assert_eq!(strategy.metrics().lost_races > 0, races, "{config}");
     }
@@ -257,7 +257,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
         let options = StrategyOptions { patience: Duration::from_secs(5), ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
         let proposals = fixture.proposals(&[5, HOLDING - 5]).await;
-        // the first one hangs, so its position stays claimed
+        // the first request hangs, so its position stays claimed
         fixture.node.plan([Mishap::Hang]);
         let mut proposals = proposals.into_iter();
         let hanging = strategy.settle(Request::Settle(proposals.next().unwrap()));
@@ -266,7 +266,8 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
         if config == "shards:4:1" {
             assert!(matches!(second, Err(Unsettled::Shortage(Shortage::Locked { .. }))), "{second:?}");
         } else {
-            // only one transaction at a time: the request waits for its turn, not for positions
+            // these strategies send one transaction at a time, so the request waits in the queue rather than for free
+            // positions
             assert!(second.is_ok(), "{config}: {second:?}");
         }
         assert!(hanging.await.is_ok(), "{config}: asked for again, it happens");
@@ -291,7 +292,7 @@ async fn funds_in_own_proposals_are_locked_and_not_insufficient() {
         let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
         assert!(other.settle(&locked).await.unwrap().is_committed(), "{config}");
         tokio::time::sleep(Duration::from_millis(1)).await;
-        // the ledger is read again before a request fails for lack of funds
+        // the strategy rereads the ledger before it fails a request for insufficient funds
         let result = propose(20).await;
         assert!(matches!(result, Err(Unsettled::Shortage(Shortage::Insufficient { .. }))), "{config}: {result:?}");
     }
@@ -328,7 +329,7 @@ async fn a_request_is_insufficient_if_its_burst_has_spent_the_funds() {
     assert!(results[0].is_ok() && results[2].is_ok(), "{results:?}");
     let Err(Unsettled::Shortage(Shortage::Insufficient { free, .. })) = &results[1] else { panic!("{results:?}") };
     assert_eq!(*free, Quantity::new(HOLDING / 5), "what the others left");
-    // if one of the others fails, there is enough
+    // if another request in the burst fails, the remaining funds are sufficient
     let proposals = fixture.proposals(&[HOLDING / 10, HOLDING / 5]).await;
     let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
     assert!(other.withdraw(&proposals[0].allocations).await.unwrap().is_committed());
@@ -418,7 +419,7 @@ async fn requests_after_a_split_with_a_lost_answer_are_never_unknown() {
 async fn positions_that_cannot_be_merged_do_not_block_requests() {
     for config in ["serial", "shards:8:1", "p99:8:4"] {
         let fixture = StrategyFixture::open(None).await;
-        // anybody can issue an asset to others, up to the largest number, and as often as they like
+        // any party can issue its own asset to others, in the maximum quantity and any number of times
         let stranger = Account::open(&fixture.client, client::Key::from_seed([9; 32])).await.unwrap();
         for _ in 0..130 {
             let paid = stranger.issue("JUNK".parse().unwrap(), fixture.hot.party(), Quantity::new(i128::MAX)).await;
@@ -443,8 +444,8 @@ async fn requests_that_wait_outlast_one_lost_race_after_another() {
             to: fixture.other.party(),
             quantity: Quantity::new(1),
         };
-        // a second process with the same key pays now and then, out of the only position: each time, the strategy has nothing
-        // left until it has read the ledger again
+        // a second process with the same key periodically spends the only position, which leaves the strategy without
+        // funds until it rereads the ledger
         let twin = tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(Duration::from_millis(1_300)).await;
@@ -480,7 +481,7 @@ async fn an_unpayable_request_fails_even_if_no_node_answers() {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
         let proposal = fixture.proposals(&[HOLDING + 1]).await.remove(0);
-        // time is paused, and the request has to be newer than the strategy's reading of the ledger
+        // advance the paused clock, so that the request is newer than the strategy's last read of the ledger
         tokio::time::sleep(Duration::from_millis(1)).await;
         fixture.node.stop();
         let result = tokio::time::timeout(Duration::from_secs(3_600), strategy.settle(Request::Settle(proposal))).await;

@@ -1,4 +1,5 @@
-//! A trading floor: one party settles many times out of one position, and counterparties make proposals to it.
+//! The fixture for strategy tests. A contended ("hot") party settles many proposals from a counterparty, starting from
+//! a single position.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Party, Quantity, Terms};
 use tokio::time::Instant;
 
-/// How much of its asset the hot party starts with.
+/// The initial quantity of the hot party's stock, and of the counterparty's cash.
 pub(crate) const HOLDING: i128 = 1_000_000_000;
-/// Proposals per transaction.
+/// The maximum number of proposals that the fixture makes in one transaction.
 const PROPOSALS: usize = 50;
 
 pub(crate) struct StrategyFixture {
@@ -38,7 +39,7 @@ fn key(name: u8) -> Key {
 }
 
 impl StrategyFixture {
-    /// The hot party holds one position of stock, and a counterparty holds plenty of cash.
+    /// Creates a ledger on which the hot party holds one position of stock, and its counterparty holds ample cash.
     pub(crate) async fn open(model: Option<CostModel>) -> Self {
         let ledger = model.map_or_else(|| LocalLedger::new("floor"), |model| LocalLedger::with_costs("floor", model));
         let node = ledger.node();
@@ -95,7 +96,7 @@ impl StrategyFixture {
         Terms { legs, nonce }
     }
 
-    /// Proposals for sales of these quantities, which have committed.
+    /// Commits one proposal from the counterparty for each quantity of stock, and returns the proposals.
     pub(crate) async fn proposals(&self, quantities: &[i128]) -> Vec<Proposal> {
         let config = StrategyConfig::PerPosition { batch: PROPOSALS, linger: Duration::from_millis(1) };
         let proposer = open(&self.client, self.other.clone(), &config, &StrategyOptions::default()).await.unwrap();
@@ -108,7 +109,8 @@ impl StrategyFixture {
         results.into_iter().map(|settled| settled.unwrap().proposal.unwrap()).collect()
     }
 
-    /// Something that the strategy can settle: proposals, or bare terms for commands.
+    /// Returns sales in the form that the strategy `config` can settle: unfunded terms for `command`, and committed
+    /// proposals otherwise.
     pub(crate) async fn offers(&self, config: &str, quantities: &[i128]) -> Vec<Proposal> {
         if config == "command" { self.open_terms(quantities) } else { self.proposals(quantities).await }
     }

@@ -23,7 +23,7 @@ async fn swaps_in_both_directions_share_transactions() {
         let transactions: BTreeSet<_> = results.into_iter().map(|settled| settled.unwrap().transaction).collect();
         match config {
             "serial" => assert_eq!(transactions.len(), 100),
-            // its positions are sized for single requests
+            // the `p99` strategy sizes its positions for single requests, so it batches less
             "p99:8:50" => assert!(transactions.len() < 100),
             _ => assert_eq!(transactions.len(), 2, "{config}"),
         }
@@ -160,7 +160,7 @@ async fn strategies_that_cannot_swap_say_so_by_name() {
     }
 }
 
-/// Time is paused, so only timers make it pass.
+/// The clock is paused, so a request that is sent after only yielding has not waited for any timer.
 #[tokio::test(start_paused = true)]
 async fn a_lone_request_does_not_wait_and_batches_still_fill() {
     for config in SWAPPING {
@@ -183,7 +183,7 @@ async fn a_lone_request_does_not_wait_and_batches_still_fill() {
             assert!(is_sent_at_once(before).await, "{config}: swap {round}");
             swap.await.unwrap();
             sleep(Duration::from_secs(2)).await;
-            // a burst before the next lone request changes nothing
+            // a burst must not make the next single request linger
             assert!(join_all((0..5).map(|_| pay())).await.iter().all(Result::is_ok));
             sleep(Duration::from_secs(2)).await;
         }
@@ -201,7 +201,7 @@ async fn a_lone_request_does_not_wait_and_batches_still_fill() {
     }
 }
 
-/// Lets all other tasks do what they can without time passing.
+/// Yields repeatedly, so that all other ready tasks run without advancing the paused clock.
 async fn yield_often() {
     for _ in 0..100 {
         tokio::task::yield_now().await;

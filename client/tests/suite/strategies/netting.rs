@@ -1,4 +1,4 @@
-//! Trades that settle together, among strategies of one process.
+//! Tests of netted settlement between strategies in one process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::swap_fixture::{HOLDING, SWAPPING, SwapFixture, claimed, joint, reference, swapper};
 
 const CIRCLE: [(usize, usize); 3] = [(0, 1), (1, 2), (2, 0)];
-/// More than anybody has.
+/// A quantity that exceeds every party's balance, so that it can settle only through netting.
 const LARGE: i128 = 10 * HOLDING;
 
 async fn strategies(fixture: &SwapFixture, config: &str) -> Vec<Arc<dyn Strategy>> {
@@ -25,7 +25,8 @@ fn swappers(all: &[Arc<dyn Strategy>]) -> Vec<Swapper> {
     all.iter().map(swapper).collect()
 }
 
-/// Each party buys from the next, and pays and gets `step` more than the one before.
+/// Returns a cycle of trades in which each party buys from the next. Each trade is `step` units larger than the
+/// previous trade.
 fn circle(fixture: &SwapFixture, name: &str, step: i128) -> Vec<NettedTrade> {
     let trade = |((buyer, seller), place): ((usize, usize), i128)| {
         let references = [(buyer, "buys"), (seller, "sells")];
@@ -162,7 +163,8 @@ async fn nettings_swaps_and_payments_never_wait_for_each_other() {
     }
 }
 
-/// The ways to cheat the first party that its check lets pass. The ledger would accept each of them.
+/// Tries several attacks on the first party, and returns the names of those that `check_netting` fails to detect. The
+/// ledger would accept all of these transactions.
 async fn cheats_that_pass() -> Vec<&'static str> {
     let fixture = SwapFixture::open(None).await;
     let (trades, [victim, thief]) = (circle(&fixture, "T", 5), [0, 1].map(|number| fixture.party(number)));
@@ -219,7 +221,7 @@ async fn a_party_signs_nothing_but_its_own_trades_and_their_net_change() {
     assert_eq!(cheats_that_pass().await, Vec::<&str>::new());
 }
 
-/// The test above detects the planted bug.
+/// Checks that the attack cases detect the injected bug `NettingUnchecked`.
 #[cfg(feature = "planted")]
 #[tokio::test(start_paused = true)]
 async fn planted_bugs_are_found_here() {

@@ -101,7 +101,7 @@ async fn an_offer_ends_when_it_is_released_or_dropped_or_expires() {
     let offer = async || swapper(&alice).offer(terms.clone(), &SwapOptions::default()).await.unwrap();
     let open = offer().await;
     assert_eq!(claimed(&alice), 1);
-    // other assets are not held up
+    // the open offer does not block payments in other assets
     alice.settle(Request::pay(fixture.party(0), fixture.party(2), fixture.stock, Quantity::new(1), 0)).await.unwrap();
     open.release().await;
     assert_eq!(claimed(&alice), 0);
@@ -115,7 +115,7 @@ async fn an_offer_ends_when_it_is_released_or_dropped_or_expires() {
     // by the ledger's clock, Alice could still submit
     sleep(Duration::from_secs(100)).await;
     assert_eq!(claimed(&bob), 1);
-    // nothing else happens on this ledger, so Bob has to make its time pass
+    // the ledger is idle, so Bob's strategy must advance log time itself to confirm the expiry
     fixture.ledger.clock().advance(Duration::from_secs(20));
     assert!(is_expired(&of_bob.await));
     assert_eq!((claimed(&bob), fixture.gains(1).await), (0, [0, 0]));
@@ -137,7 +137,7 @@ async fn the_next_process_learns_what_became_of_an_acceptance() {
             .unwrap();
         let long = SwapOptions::default().valid_for(Duration::from_secs(600));
         let (acceptance, _result) = swapper(&bob).accept(open.offer(), &terms, &long).await.unwrap();
-        // what the disk holds when the acceptance leaves
+        // simulate a restart with the outbox content from the time that the acceptance was sent
         let next = Outbox::open(folder.path().join("next")).unwrap();
         next.keep(&outbox.kept().unwrap()[0]).await.unwrap();
         let recovered = async || next.recover(&fixture.client).await.unwrap().remove(0);
@@ -165,7 +165,7 @@ fn movements(body: &mut Body) -> &mut Movements {
     movements
 }
 
-/// An acceptance of any body, also of one that breaks the ledger's rules.
+/// Builds an acceptance from any body, even one that breaks the ledger's rules.
 fn acceptance_of(body: &Body, signature: Signature) -> SwapAcceptance {
     let bytes = [b"seriatim accept.\x01".as_slice(), &borsh::to_vec(&(body, signature)).unwrap()].concat();
     SwapAcceptance::decode(&bytes).unwrap()
@@ -343,7 +343,7 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
     }
 }
 
-/// Version 1, field by field. Other bytes need another version.
+/// Checks the version 1 encoding of an offer field by field. Any change to the encoding requires a new version.
 #[tokio::test]
 async fn the_bytes_of_an_offer_never_change() {
     let fixture = SwapFixture::open(None).await;
@@ -359,7 +359,7 @@ async fn the_bytes_of_an_offer_never_change() {
         fixture.party(0).as_bytes(),
         &[1, 0, 0, 0],
         &borsh::to_vec(&(held.origin, held.contract)).unwrap(),
-        // no pieces, one reference
+        // no change positions, and one reference
         b"\0\0\0\0\x01\0\0\0\x03A-1",
     ]
     .concat();

@@ -1,4 +1,4 @@
-//! Pools of positions: they keep their shape, serve requests of every size, and starve none.
+//! Tests that position pools maintain their target size, serve requests of every size, and starve no request.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ async fn paced(
     join_all(pending).await
 }
 
-/// Random words. The same seed always gives the same ones (splitmix64).
+/// Returns a deterministic sequence of pseudo-random 64-bit values (splitmix64).
 fn random_words(seed: u64) -> impl Iterator<Item = u64> {
     std::iter::successors(Some(seed), |state| Some(state.wrapping_add(0x9E37_79B9_7F4A_7C15))).skip(1).map(|state| {
         let word = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -43,7 +43,8 @@ fn random_words(seed: u64) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Sizes in classes, each twice as large and half as frequent as the one before. The same seed always gives the same ones.
+/// Returns deterministic request sizes in classes, each class twice as large and half as frequent as the previous
+/// class.
 fn long_tailed(seed: u64, count: usize, scale: i128) -> Vec<i128> {
     let size = |random: u64| {
         // the number of leading zeros makes each class half as likely as the one before
@@ -53,11 +54,11 @@ fn long_tailed(seed: u64, count: usize, scale: i128) -> Vec<i128> {
     random_words(seed).take(count).map(size).collect()
 }
 
-/// Sizes with a heavy tail (Pareto, exponent 3/2): the 99th percentile of two thousand of them has a standard error of about
-/// 15 %.
+/// Returns request sizes from a Pareto distribution with exponent 3/2. The 99th percentile of 2,000 samples has a
+/// standard error of about 15%.
 fn heavy_tailed(seed: u64, count: usize, smallest: f64) -> Vec<i128> {
     let size = |word: u64| {
-        // the upper 32 bits, as a number above 0 and up to 1
+        // map the upper 32 bits to the interval (0, 1]
         let part = (f64::from(u32::try_from(word >> 32).unwrap()) + 1.0) / (f64::from(u32::MAX) + 1.0);
         i128::from(Duration::from_secs_f64(smallest / part.powf(2.0 / 3.0)).as_secs())
     };
@@ -77,7 +78,8 @@ async fn a_shard_pool_keeps_its_number_and_nothing_is_lost() {
     assert_eq!((held, positions), (HOLDING - sizes.iter().sum::<i128>(), 20));
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
-    // payments reshape the pool; upkeep only merges the 600 received positions of cash, which no request uses
+    // payments rebalance the pool themselves, so maintenance only merges the 600 received cash positions, which no
+    // request uses
     assert!((4..=6).contains(&metrics.upkeep), "{metrics:?}");
     let (paid, positions) = fixture.held(fixture.hot.party(), fixture.cash).await;
     assert_eq!(paid, 600);
@@ -213,7 +215,7 @@ async fn requests_of_many_assets_are_all_served() {
 async fn a_request_for_two_assets_does_not_break_up_other_batches() {
     for config in ["shards:1:20", "p99:4:20"] {
         let fixture = StrategyFixture::open(None).await;
-        // requests wait in the queue of their first asset, in alphabetical order: this one always comes second
+        // a request is queued under its alphabetically first asset, so ZINC is always the second asset
         let second = AssetType { issuer: fixture.bank.party(), symbol: "ZINC".parse().unwrap() };
         fixture
             .commit_as_bank(|transaction| transaction.issue(second, fixture.hot.party(), Quantity::new(1_000)))
@@ -230,7 +232,7 @@ async fn a_request_for_two_assets_does_not_break_up_other_batches() {
         });
         let results = join_all(pending.collect::<Vec<_>>()).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
-        // ten transactions for these requests alone, and the requests between them in batches
+        // expect one transaction for each of the ten two-asset requests, and batches for the requests between them
         let metrics = strategy.metrics();
         let sent = metrics.transactions - metrics.upkeep;
         assert!(sent <= 25, "{config}: {sent} transactions");
@@ -256,7 +258,8 @@ async fn a_large_settlement_gathers_what_it_needs_and_nobody_starves() {
         let results = join_all(pending).await;
         for (position, (outcome, took)) in results.iter().enumerate() {
             assert!(outcome.is_ok(), "{config}, {position}: {outcome:?}");
-            // the open transactions end, then the large one settles, then those behind it: about one latency each
+            // allow about one commit latency each for the transactions in flight, the large request, and the requests
+            // behind it
             assert!(*took < Duration::from_millis(2_500), "{config}, {share} %, {position}: {took:?}");
         }
     }
@@ -287,7 +290,7 @@ async fn a_request_for_the_whole_pool_is_not_starved_by_small_ones() {
         let strategy = fixture.strategy(config).await;
         let small = 4_000;
         let proposals = fixture.proposals(&vec![1_000; small]).await;
-        // everything except what the small ones need, so every position of the pool has to be collected
+        // request all funds that the small requests do not need, so that every position in the pool must be collected
         let large = fixture.proposals(&[HOLDING - 1_000 * i128::try_from(small).unwrap()]).await.remove(0);
         let mut large = Some(large);
         let mut pending = Vec::new();
@@ -314,7 +317,8 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
     for config in ["shards:4:1", "p99:4:1"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let (owner, other) = (fixture.hot.party(), fixture.other.party());
-        // requests wait in the queue of their first asset, in alphabetical order: next to stock, this one is never the first
+        // a request is queued under its alphabetically first asset, so a request for STOCK and ZINC waits in the STOCK
+        // queue
         let zinc = AssetType { issuer: fixture.bank.party(), symbol: "ZINC".parse().unwrap() };
         fixture.commit_as_bank(|transaction| transaction.issue(zinc, owner, Quantity::new(1_000_000))).await;
         let strategy = fixture.strategy(config).await;
@@ -325,7 +329,8 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
             terms.legs.push(ledger::Leg { payer: owner, receiver: other, asset: zinc, quantity: Quantity::new(units) });
             Request::Propose { terms, expires_at }
         };
-        // four at a time, or one if they need stock, for a quarter of a second each: the queue keeps growing
+        // the queue keeps growing, because requests take 250 ms each and run four at a time, or one at a time if they
+        // need stock
         for (others, one, within) in
             [((10, false), (500_000, true), 10), ((10, true), (10, false), 10), ((10, true), (400_000, false), 28)]
         {
@@ -341,7 +346,7 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
             }
             let (outcome, took) = waited.unwrap().await.unwrap();
             assert!(outcome.is_ok(), "{config}: {outcome:?}");
-            // it waits for those before it, but for none of the three hundred behind it
+            // the measured request waits for the requests ahead of it, but not for the 300 behind it
             assert!(took < Duration::from_secs(within), "{config}: {took:?}");
             let results = join_all(pending).await;
             assert!(
@@ -353,7 +358,7 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
     }
 }
 
-/// The share of requests that used the remainder, among those settled since `before`.
+/// Returns the fraction of the requests settled between two metric snapshots that used the pool's remainder position.
 fn remainder_share(before: &Metrics, after: &Metrics) -> f64 {
     let part = |after: u64, before: u64| f64::from(u32::try_from(after - before).unwrap());
     part(after.on_remainder, before.on_remainder) / part(after.settled, before.settled)
@@ -366,7 +371,7 @@ async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
     let strategy = fixture.strategy("p99:60:1").await;
     let pace = Duration::from_millis(12);
     for scale in [10, 200, 10] {
-        // sizes are forgotten after about two thousand requests
+        // warm up, because old request sizes leave the estimate after about 2,000 requests
         let settling = paced(&fixture, &*strategy, &long_tailed(2, 2_400, scale), pace).await;
         assert!(settling.iter().all(Result::is_ok));
         let before = strategy.metrics();
@@ -475,7 +480,8 @@ async fn more_positions_than_a_transaction_takes_are_merged_first() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// Whatever the pool, the sizes and the pace: everything settles, nothing is lost or left claimed, nothing is wasted.
+    /// For any pool configuration, request sizes and arrival rate, every request settles, no funds are lost or stay
+    /// claimed, and no transaction is wasted.
     #[test]
     fn any_pool_settles_everything_exactly_once(
         seed in any::<u64>(), target in 1_usize..40, batch in 1_usize..12, pace in 0_u64..40, sized in any::<bool>(),

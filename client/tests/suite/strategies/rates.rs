@@ -9,7 +9,7 @@ use super::fixture::{StrategyFixture, settle_all};
 
 const SLOW_LEDGER: CostModel = CostModel::SLOW_LEDGER;
 
-/// Checks a figure to within 5 %.
+/// Asserts that `actual` is within 5% of `expected`.
 fn near(what: &str, found: f64, wanted: f64) {
     assert!((found / wanted - 1.0).abs() <= 0.05, "{what}: {found:.2}, not about {wanted:.2}");
 }
@@ -38,7 +38,7 @@ async fn serial_and_batched_rates_on_one_position_match_the_model() {
 
 #[tokio::test(start_paused = true)]
 async fn shards_follow_littles_law() {
-    // the first transaction makes the shards, and the last ones leave some idle; in a long run, neither matters
+    // use a long run, so that the initial split and the idle shards at the end do not affect the rate
     for shards in [10, 50] {
         let found = rate(&format!("shards:{shards}:1"), 40 * shards).await;
         near("unbatched shards", found, f64::from(u32::try_from(shards).unwrap()) / 0.26);
@@ -86,7 +86,8 @@ async fn split_plans_take_what_the_model_says() {
     let gather = Duration::from_millis(5);
     let tree = SplitPlan { fan_outs: vec![10, 10, 10], batch: 1 };
     let one = SplitPlan { fan_outs: Vec::new(), batch: 1_000 };
-    // the planner's own plan: 250 transactions of four settlements, on 250 positions that a single split makes
+    // with `None`, the planner chooses a single split into 250 positions, followed by 250 transactions of four
+    // settlements each
     for (plan, count, wanted) in [(Some(tree), 1_000, 1.79), (None, 1_000, 0.54), (Some(one), 200, 2.25)] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let config = StrategyConfig::Split { plan: plan.clone(), gather };

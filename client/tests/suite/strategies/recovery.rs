@@ -1,4 +1,5 @@
-//! A client is killed: the next one finds out what became of its transactions, and nothing stays locked.
+//! Tests of crash recovery: a restarted client resolves the outcomes of its earlier transactions, and no funds stay
+//! locked.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,7 +25,7 @@ fn files_in(folder: &Path) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|ending| ending == "transactions")).collect()
 }
 
-/// A process that submits all requests, and is killed after a while.
+/// Simulates a process that submits all proposals for settlement and is killed after `lifetime`.
 async fn killed_after(
     fixture: &StrategyFixture,
     config: &str,
@@ -43,7 +44,7 @@ async fn killed_after(
             process.abort_all();
         })
         .await;
-    // a killed process writes nothing more: simulated time advances only when no thread is busy
+    // wait for pending disk writes to finish, which works because the paused clock advances only when no thread is busy
     sleep(Duration::from_millis(1)).await;
 }
 
@@ -86,7 +87,7 @@ async fn a_recovery_asks_for_many_outcomes_at_once() {
     let started = tokio::time::Instant::now();
     let recovered = outbox.recover(&fixture.client).await.unwrap();
     assert!(recovered.len() == 40 && recovered.iter().all(|(_, outcome)| outcome.is_committed()));
-    // on simulated time, this takes one latency and not forty
+    // recovery is concurrent, so it takes one commit latency rather than forty
     assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(outbox.kept().unwrap().len(), 40, "outcomes stay until a strategy is opened");
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
@@ -110,7 +111,7 @@ async fn a_transaction_stays_in_the_outbox_until_a_recovery_reports_its_outcome(
     // opening a strategy finds out the outcome, but does not report it to the application
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
     fixture.strategy_with(&"serial".parse().unwrap(), options).await;
-    // open transactions of this process are not recovered: one might be sent after it was reported as never having happened
+    // recovery skips this process's own open transactions, which could otherwise be sent after being reported as failed
     let mut issue = fixture.client.begin().await.unwrap();
     issue.issue(fixture.cash, fixture.hot.party(), Quantity::new(2));
     outbox.keep(&issue.prepare().unwrap().sign(&fixture.bank).unwrap().finish().unwrap()).await.unwrap();
@@ -196,7 +197,7 @@ async fn a_killed_clients_work_is_recovered_at_any_step() {
             assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new(), "{config}: all are known");
             let stock = strategy.stocks().get(&fixture.stock).copied().unwrap_or_default();
             assert_eq!(stock.claimed_positions, 0, "{config}: no claim outlives its process");
-            // what the first process had settled is rejected; the rest settles now
+            // proposals that the first process settled are rejected, and the others settle now
             let (results, _) = settle_all(&*strategy, proposals).await;
             for outcome in &results {
                 let before = matches!(outcome, Err(Unsettled::Rejected(Rejection::InputSpent { .. })));
@@ -226,7 +227,7 @@ async fn a_killed_clients_transaction_is_completed_by_the_next() {
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_clients_commands_are_completed_by_the_next() {
-    // before any command is applied, between the first and the last, and after all of them
+    // kill the client before any command is applied, between the first and the last, and after all of them
     for lifetime in [1, 265, 300, 500] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let folder = tempfile::tempdir().unwrap();
@@ -241,7 +242,7 @@ async fn a_killed_clients_commands_are_completed_by_the_next() {
     }
 }
 
-/// A killed client has locked 400 in a proposal, and the proposal has expired.
+/// Returns a fixture in which a killed client has left 400 units locked in a proposal that has since expired.
 async fn with_an_expired_allocation() -> StrategyFixture {
     let fixture = StrategyFixture::open(None).await;
     let process = TaskGroup::new();
@@ -266,7 +267,7 @@ async fn nothing_stays_locked_past_its_expiry() {
     let stock = strategy.stocks()[&fixture.stock];
     assert_eq!((stock.free, stock.allocated), (Quantity::new(HOLDING), Quantity::ZERO), "what had expired is back");
     assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, HOLDING);
-    // the same while the strategy runs
+    // an allocation that expires while the strategy is running is refunded too
     let expires_at = fixture.client.now().plus_millis(60_000);
     assert!(strategy.settle(Request::Propose { terms: fixture.sale(400), expires_at }).await.is_ok());
     fixture.ledger.clock().advance(Duration::from_secs(61));
