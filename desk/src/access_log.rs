@@ -1,6 +1,8 @@
-//! The access log: who asked for what, and what came of it. One JSON object a line, one file a day (UTC), never a secret.
+//! The access log, which records requests, their callers and their results. It has one JSON object per line and one
+//! file per UTC day, and never contains secrets.
 //!
-//! Each line is handed to the operating system before the desk goes on, so it survives the process, but not always a power cut.
+//! Each line is written to the operating system before the desk continues, so it survives a process crash but not
+//! necessarily a power failure.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -17,13 +19,13 @@ use serde::Serialize;
 
 use crate::strangers::{SUMMARY_INTERVAL, Strangers};
 
-/// The characters of a date at the start of a time.
+/// The length of the date prefix of an RFC 3339 timestamp.
 const DATE_LENGTH: usize = "2026-01-01".len();
 /// How much of a path is logged, in bytes.
 const PATH_BYTES_MAX: usize = 1_024;
-/// The same without a valid token.
+/// How many bytes of a path are logged for a request without a valid token.
 const STRANGERS_PATH_BYTES_MAX: usize = 128;
-/// The same of a method.
+/// How many bytes of an HTTP method are logged.
 const METHOD_BYTES_MAX: usize = 16;
 /// How long a failed write fails readiness. It has to expire, because a desk that is not ready gets no requests to log.
 const FAILURE_MEMORY: Duration = Duration::from_secs(10);
@@ -31,7 +33,7 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     folder: PathBuf,
-    /// The date and its file; `None` after a failure.
+    /// The current date and its open log file, or `None` after a failed write.
     today: Mutex<Option<(String, File)>>,
     strangers: Mutex<Strangers>,
     /// Set if the latest write failed.
@@ -41,7 +43,7 @@ pub(crate) struct AccessLog {
 /// The request that a line belongs to.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Requester {
-    /// Random, and returned in the header `X-Request-Id`.
+    /// A random request id, which is returned in the `X-Request-Id` header.
     pub(crate) request: String,
     pub(crate) from: Option<IpAddr>,
     /// The token's name; `None` if there was no valid one.
@@ -51,13 +53,13 @@ pub(crate) struct Requester {
 #[derive(Debug, Serialize)]
 #[serde(tag = "entry", rename_all = "lowercase")]
 pub(crate) enum AccessEntry<'a> {
-    /// A request was answered, or its stream has begun.
+    /// The desk responded to a request or started streaming the response.
     Request { method: &'a str, path: &'a str, status: u16 },
-    /// Requests without a valid token that have no lines of their own.
+    /// A summary of the unauthenticated requests that were not logged individually.
     Unauthenticated(&'a Strangers),
     /// An instruction is about to be carried out.
     Instruction { index: usize, instruction: &'a Instruction },
-    /// It has ended with a transaction, or with the number of an error.
+    /// An instruction finished, with either a transaction id or an error code.
     Result { index: usize, reference: Option<&'a str>, transaction: Option<String>, code: Option<u16> },
     /// A transaction that was signed elsewhere is about to be sent.
     Submission { transaction: String },
@@ -97,7 +99,8 @@ impl AccessLog {
         self.failed_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILURE_MEMORY)
     }
 
-    /// Writes that a request was answered. Of those without a valid token, all but the first are only counted.
+    /// Logs a request and its response status. Unauthenticated requests beyond the limit for the interval are only
+    /// counted.
     pub(crate) fn write_request(&self, by: &Requester, method: &str, path: &str, status: u16) -> Result<(), Problem> {
         if by.token.is_none() && !self.strangers.lock().unwrap_or_else(PoisonError::into_inner).admit(by.from) {
             return Ok(());
@@ -106,12 +109,12 @@ impl AccessLog {
         self.write(by, &AccessEntry::Request { method: start_of(method, METHOD_BYTES_MAX), path, status })
     }
 
-    /// Writes what was only counted since the last time.
+    /// Logs a summary of the unauthenticated requests counted since the previous summary.
     pub(crate) fn summarise(&self) {
         let strangers = std::mem::take(&mut *self.strangers.lock().unwrap_or_else(PoisonError::into_inner));
         if strangers.requests > 0 {
             let nobody = Requester { request: String::new(), from: None, token: None };
-            // the failure is logged
+            // `write` has already logged any failure.
             drop(self.write(&nobody, &AccessEntry::Unauthenticated(&strangers)));
         }
     }
@@ -143,7 +146,7 @@ fn start_of(text: &str, bytes_max: usize) -> &str {
     (0..=bytes_max.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// Opens a file for appending, and ends a line that a failure has torn.
+/// Opens a file for appending, and terminates any partial line left by a failed write.
 fn open_for_append(path: &Path) -> io::Result<File> {
     let mut file = File::options().read(true).append(true).create(true).mode(0o640).open(path)?;
     let mut last = [b'\n'];

@@ -1,4 +1,5 @@
-//! Batches with those of their transactions that can be shown: all on an open ledger, and the desk's own on a private one.
+//! Reads batches and their visible transactions: all transactions on an open ledger, and only the desk's own on a
+//! private ledger.
 
 use client::{Client, Consistency, Update, Watch};
 use desk_engine::Sight;
@@ -9,21 +10,21 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, Limits, OutcomeRecord};
 use proto::{Problem, ProblemKind};
 
-/// Transactions that are fetched at once from a private ledger.
+/// The maximum number of transactions fetched concurrently from a private ledger.
 const FETCHES_MAX: usize = 8;
 
 /// A batch whose transactions are not decoded or fetched yet.
 #[derive(Debug)]
 pub(crate) enum ReadBatch {
     Whole(BatchRecord),
-    /// With the records of the desk's parties.
+    /// A batch of a private ledger, with only the records of the desk's parties.
     Own(Update),
 }
 
 /// A transaction with its outcome.
 pub(crate) type Decided = (OutcomeRecord, ReceivedTransaction);
 
-/// Every batch from this one on.
+/// Streams every batch, starting at batch number `first`.
 pub(crate) async fn from(
     client: &Client,
     first: u64,
@@ -44,7 +45,7 @@ impl ReadBatch {
         }
     }
 
-    /// About how many bytes it took to read.
+    /// Returns the approximate size of the batch as read, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Whole(batch) => batch.bundle.len(),
@@ -59,7 +60,8 @@ impl ReadBatch {
         }
     }
 
-    /// Its transactions, in order. Of a private ledger only those that are wanted, because each takes a call.
+    /// Returns the batch's transactions in order. On a private ledger each takes a call, so only those selected by
+    /// `should_fetch` are returned.
     pub(crate) async fn transactions(
         self,
         client: &Client,

@@ -1,4 +1,4 @@
-//! What the API and the page share: the engine, and the state of their callers.
+//! State shared by the API and the web UI: the engine, tokens, sessions and logs.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -23,12 +23,12 @@ use crate::uploads::Uploads;
 
 const LAST_PROOFS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a desk needs besides a client.
+/// The configuration for opening a desk.
 #[derive(Debug)]
 pub struct DeskOptions {
-    /// The folder for its journal, outbox, tokens and access log. Only one desk can use it at a time.
+    /// The directory for the journal, outbox, tokens and access log. Only one desk can use it at a time.
     pub data_dir: PathBuf,
-    /// The keys of the parties that it acts for.
+    /// The signing keys of the parties that the desk acts for.
     pub keys: Arc<dyn KeyService>,
     /// The file of the address book.
     pub address_book: PathBuf,
@@ -36,11 +36,11 @@ pub struct DeskOptions {
     pub token_file: PathBuf,
     /// The contention strategies.
     pub strategies: StrategyChoice,
-    /// Whether to set the journal aside and read the ledger anew.
+    /// Whether to set the existing journal aside and rebuild it from the ledger.
     pub new_journal: bool,
 }
 
-/// A desk. It serves nothing but its health until [`Self::run`] has caught up with the ledger.
+/// The desk service. It serves only health checks until [`Self::run`] has caught up with the ledger.
 #[derive(Debug)]
 pub struct Desk {
     pub(crate) engine: Arc<Engine>,
@@ -62,14 +62,14 @@ impl Desk {
     /// Opens the desk's files. Needs no node, but must be called on a runtime.
     ///
     /// # Errors
-    /// If a file cannot be used, another desk uses the folder, or a strategy cannot be chosen.
+    /// Fails if a file is unusable, another desk is using the data directory, or the strategy settings are invalid.
     pub fn open(client: Client, options: DeskOptions) -> Result<Arc<Self>, DeskFault> {
         let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
         let (tokens, access_log) = (data_dir.join(TOKENS_FILE), data_dir.join("access"));
         let (sessions, folder) = (data_dir.join("sessions.json"), data_dir.clone());
         let options =
             EngineOptions { disk: Arc::new(LocalDisk), data_dir, keys, address_book, strategies, new_journal };
-        // first, because it creates and locks the folder
+        // Open the engine first, because it creates and locks the data directory.
         let engine = Engine::open(client, options)?;
         let tokens = Arc::new(Tokens::open(tokens, &token_file)?);
         engine.day().set_token_levels(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
@@ -93,8 +93,8 @@ impl Desk {
         }))
     }
 
-    /// Follows the ledger, finishes what an earlier process has left, and then lets the desk serve. Waits for nodes that are
-    /// down. Returns only if the desk cannot go on.
+    /// Follows the ledger, completes the transactions left by an earlier process, and then starts serving. Waits for
+    /// nodes that are down. Returns only on a fatal fault.
     pub async fn run(self: Arc<Self>) -> DeskFault {
         tokio::select! {
             fault = Box::pin(self.run_engine()) => fault,
@@ -106,7 +106,7 @@ impl Desk {
 
     async fn run_engine(&self) -> DeskFault {
         let Some(trust) = self.trust.get() else { return Arc::clone(&self.engine).run().await };
-        // before the engine sends what an earlier process has left
+        // Verify the ledger before the engine resubmits the transactions left by an earlier process.
         if let Err(fault) = trust.until_trusted(&self.engine).await {
             return fault;
         }
@@ -119,22 +119,20 @@ impl Desk {
         }
     }
 
-    /// Checks the ledger against a trust file: [`Self::run`] returns after a fork, a rollback, or on another ledger. Call it once, before
-    /// that.
+    /// Sets the trust file, so that [`Self::run`] fails on a fork, a rollback or a different ledger. Call this once,
+    /// before `run`.
     pub fn trust(&self, file: TrustFile) {
         self.trust.get_or_init(|| TrustWatch::new(file));
     }
 
-    /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell. Call it before
-    /// [`Self::run`].
+    /// Accepts the operator's assurance that the ledger contains all of the journal's events, when the history that
+    /// would prove it has been pruned. Call this before [`Self::run`].
     pub fn vouch_for_ledger(&self) {
         self.engine.follower().vouch_for_ledger();
     }
 
-    /// Takes the operator's word that the earlier program which kept the journal missed nothing. Call it once the desk has started.
-    ///
-    /// # Errors
-    /// If the journal cannot be written.
+    /// Accepts the operator's assurance that a journal written by an earlier release has no gaps. Call this after the
+    /// desk has started.
     pub async fn vouch_for_journal(&self) -> Result<(), DeskFault> {
         self.engine.journal().vouch_for_past().await.map_err(DeskFault::Journal)
     }
@@ -152,13 +150,13 @@ impl Desk {
         self.engine.until_started().await;
     }
 
-    /// Ends the streams of events. Instructions that are under way go on.
+    /// Closes the event streams. In-flight instructions continue.
     pub fn stop(&self) {
         self.engine.stop();
         self.access_log.summarise();
     }
 
-    /// Runs something that computes for long, or blocks on the disk or on a key service.
+    /// Runs work on the blocking thread pool, for long computations and calls to the disk or a key service.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, HttpFailure> + Send + 'static,

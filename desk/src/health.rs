@@ -7,11 +7,12 @@ use service::health::{HealthMonitor, ProcessHealth};
 
 use crate::desk::Desk;
 
-/// How long the desk may go without news from the ledger: longer than an election and a failover. An idle desk asks every second.
+/// How long the desk may go without hearing from the ledger before it is not ready. This exceeds an election plus a
+/// failover. An idle desk polls every second.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 
 impl Desk {
-    /// Adds the desk's conditions to those of its process.
+    /// Creates a health monitor that reports the desk's conditions in addition to the process's.
     pub fn health_monitor(self: &Arc<Self>, process: ProcessHealth) -> HealthMonitor {
         let desk = Arc::clone(self);
         HealthMonitor::new(process, move |report| {
@@ -27,7 +28,7 @@ impl Desk {
         })
     }
 
-    /// Says so if the journal has stopped following the ledger for longer than a failover takes.
+    /// Returns an explanation if the journal has not followed the ledger for longer than a failover takes.
     pub(crate) fn lost_contact(&self) -> Option<String> {
         let silence = self.engine.follower().silence();
         (silence > SILENCE_MAX).then(|| {

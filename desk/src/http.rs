@@ -1,4 +1,4 @@
-//! The routes of the API. This module only translates.
+//! The HTTP API's routes. The handlers only translate between HTTP and the engine.
 
 pub(crate) mod guard;
 mod dry_run;
@@ -31,7 +31,8 @@ use crate::desk::Desk;
 type DeskState = State<Arc<Desk>>;
 type Answered<T> = Result<axum::Json<T>, HttpFailure>;
 
-/// The routes of the API, and its document. A route takes only the parameters and the body that the document gives it.
+/// Builds the router for the API and its OpenAPI document. Each route accepts only the parameters and body that the
+/// document declares.
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
     let routes = Router::new()
         .route("/v1/settlements", post(instructions::settle).get(settlements::list_settlements))

@@ -1,7 +1,7 @@
 //! The desk's state that cannot be rebuilt: its parties' keys, its queued instructions and its tokens.
 //!
-//! The journal and the movements are read from the ledger again, and deleting the administrator's token is how it is rotated.
-//! So those are not listed.
+//! The journal and the movements are not listed, because they can be read from the ledger again. Nor is the
+//! administrator's token, which is rotated by deleting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -26,9 +26,10 @@ const FILES: [(&str, &str, &str); 2] = [
     ),
     (TOKENS_FILE, "tokens", "Only the administrator's token is then valid"),
 ];
-/// A key's entry is `key PARTY NAME`.
+/// The prefix of a key's inventory entry, `key PARTY NAME`.
 const KEY_PREFIX: &str = "key ";
-/// A party file's entry is `party-file PARTY NAME`. The founding key is no substitute for it.
+/// The prefix of a party file's inventory entry, `party-file PARTY NAME`. The founding key cannot replace a lost party
+/// file.
 const PARTY_FILE_PREFIX: &str = "party-file ";
 
 type Signers = BTreeMap<String, Arc<dyn Signer>>;
@@ -37,7 +38,8 @@ impl Desk {
     /// As [`Self::open`], but first checks that no irreplaceable state is missing. `accept_lost` is the value of `--accept-lost`.
     ///
     /// # Errors
-    /// As [`Self::open`], and if state is missing whose loss is not accepted. Nothing has been written then.
+    /// Fails like [`Self::open`]. Also fails, before writing anything, if state is missing and `accept_lost` does not
+    /// cover it.
     pub fn open_unless_state_is_lost(
         client: Client,
         options: DeskOptions,
@@ -80,7 +82,7 @@ fn find_lost(
     party_files: &BTreeSet<String>,
 ) -> io::Result<Vec<LostState>> {
     let mut known = inventory.entries()?;
-    // versions without an inventory created the results after the instructions
+    // Releases without an inventory created the instructions file first, so a results file implies that it existed.
     if directory.join(RESULTS_FILE).exists() {
         known.insert(INSTRUCTIONS_FILE.to_owned());
     }
@@ -90,7 +92,7 @@ fn find_lost(
         description: format!("the file {}", directory.join(file).display()),
         consequence,
     });
-    // by party, because a key file may be renamed
+    // Match keys by party, because a key file may be renamed.
     let parties: BTreeSet<String> = signers.values().map(|signer| signer.party().to_string()).collect();
     let (present, expected) =
         (names_by_party(party_files, PARTY_FILE_PREFIX), names_by_party(&known, PARTY_FILE_PREFIX));
@@ -122,7 +124,8 @@ fn party_file_entry(name: &str, file: &PartyFile) -> String {
     format!("{PARTY_FILE_PREFIX}{} {name}", file.party)
 }
 
-/// SQLite would take a truncated file for a new database. Other errors are reported when the file is opened.
+/// Returns whether a file is absent or empty, since SQLite would treat an empty file as a new database. Other errors
+/// are reported when the file is opened.
 fn is_missing(file: &Path) -> bool {
     file.metadata().map_or_else(|error| error.kind() == ErrorKind::NotFound, |found| found.len() == 0)
 }
@@ -146,9 +149,9 @@ pub(crate) fn record(inventory: &Inventory, entry: &str) {
 #[derive(Debug)]
 struct RecordedKeys {
     service: Arc<dyn KeyService>,
-    /// A key service lists its keys only once.
+    /// The signers, cached because a key service lists its keys only once.
     signers: Signers,
-    /// The entries of the party files that are recorded.
+    /// The party file entries that are already in the inventory.
     party_files: Mutex<BTreeSet<String>>,
     inventory: Inventory,
 }

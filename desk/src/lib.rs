@@ -1,12 +1,12 @@
-//! The desk: a firm's own process that settles for it, in plain JSON and on a page. It puts an HTTP API and a page in front of
-//! [`desk_engine`], which does the settling.
+//! The desk, a settlement service that a firm runs. This crate provides the JSON API and the web UI on top of
+//! [`desk_engine`], which performs the settlement.
 //!
 //! ```text
 //! HTTP ─► token ─► access log ─► engine ─► JSON or HTML; an error becomes a problem with a status in `problems`
 //! ```
-//! Invariant: no instruction is carried out, and nothing is changed, before the access log has it.
+//! Invariant: every instruction and change is written to the access log before it takes effect.
 //!
-//! Deliberately absent: sockets and TLS. The program serves [`Desk::router`].
+//! Deliberately absent: sockets and TLS. The binary serves [`Desk::router`].
 
 mod problems;
 mod tokens;

@@ -13,7 +13,7 @@ use crate::policy_watch::PolicyAlert;
 
 const STATUS_CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
-/// Counts since the start of the process.
+/// Request and instruction counts since the process started.
 #[derive(Debug, Default)]
 pub(crate) struct DeskCounters {
     requests: [Counter; STATUS_CLASSES.len()],

@@ -1,4 +1,4 @@
-//! The ends of a period as people type them: a date of the desk's time zone, or a time.
+//! Parses the start and end of a period, each given as a time or as a date in the desk's time zone.
 
 use desk_engine::{DeskTimeZone, SettlementFilter};
 use ledger::LogTime;
@@ -9,12 +9,12 @@ use crate::desk::Desk;
 
 const DAY_MS: u64 = 86_400_000;
 
-/// The moment at which a period begins. A date stands for its first moment.
+/// Parses the inclusive start of a period. A date means the start of that day.
 pub(crate) fn period_start(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
     moment(desk, field, text, 0)
 }
 
-/// The moment before which a period ends. A date is part of the period.
+/// Parses the exclusive end of a period. A date means the end of that day.
 pub(crate) fn period_end(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
     moment(desk, field, text, 1)
 }
@@ -34,7 +34,7 @@ pub(crate) fn within(
     Ok(SettlementFilter { since: filter.since.max(from), until: filter.until.into_iter().chain(to).min(), ..filter })
 }
 
-/// The desk's date at a time.
+/// Formats the date of `time` in the desk's time zone.
 pub(crate) fn date_text(desk: &Desk, time: LogTime) -> String {
     desk.engine.day().time_zone().date_at(time).to_string()
 }

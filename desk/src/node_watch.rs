@@ -1,4 +1,5 @@
-//! Which nodes do not answer. They are asked only while somebody looks at the page, and all screens share the answer.
+//! Tracks which nodes are unresponsive. Nodes are probed only while the web UI is in use, and all screens share the
+//! result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,9 +8,9 @@ use std::time::Duration;
 use client::Client;
 use tokio::time::{Instant, timeout};
 
-/// An older answer is renewed in the background.
+/// A probe result older than this is refreshed in the background.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
-/// A screen waits for a new answer if the last one is older.
+/// A screen waits for a new probe if the last result is older than this.
 const USABLE_FOR: Duration = Duration::from_secs(10);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -22,7 +23,7 @@ pub(crate) struct NodeWatch {
 #[derive(Debug, Default)]
 struct WatchedNodes {
     asked_at: Option<Instant>,
-    /// The node that last answered at each endpoint.
+    /// The id of the node that last responded at each endpoint.
     behind: BTreeMap<usize, u64>,
     silent: Vec<u64>,
 }
@@ -32,12 +33,13 @@ impl NodeWatch {
         Arc::new(Self { client: client.clone(), state: Mutex::default() })
     }
 
-    /// The members that did not answer when they were last asked.
+    /// Returns the ids of the members that did not respond to the last probe.
     pub(crate) fn silent(&self) -> Vec<u64> {
         self.lock().silent.clone()
     }
 
-    /// Asks the nodes if it is time. Takes a second at most, and that only for the first screen after a pause.
+    /// Probes the nodes if the last result is stale. Only the first screen after an idle period waits, for at most a
+    /// second.
     pub(crate) async fn renew(self: &Arc<Self>) {
         let age = {
             let mut state = self.lock();
@@ -68,7 +70,8 @@ impl NodeWatch {
 }
 
 impl WatchedNodes {
-    /// `answers` has the node that answered at each endpoint. A member to which no endpoint may lead is not called silent.
+    /// Records which node responded at each endpoint. A member that may have no configured endpoint is not reported as
+    /// unresponsive.
     fn note(&mut self, answers: &[Option<u64>], members: Option<BTreeSet<u64>>) {
         self.behind.extend(answers.iter().enumerate().filter_map(|(endpoint, node)| Some((endpoint, (*node)?))));
         let members = members.unwrap_or_else(|| self.behind.values().copied().collect());
@@ -93,7 +96,7 @@ mod tests {
         };
         assert_eq!(silent_after(&[&[Some(1), None, Some(3)]]), [2]);
         assert_eq!(silent_after(&[&[Some(1), None, Some(3)], &[Some(1), Some(2), Some(3)]]), [0; 0]);
-        // a spare endpoint, one endpoint for all, and endpoints for some
+        // Three cases: a spare endpoint, one endpoint for all nodes, and endpoints for only some nodes.
         assert_eq!(silent_after(&[&[None, Some(1), Some(2), Some(3)]]), [0; 0]);
         assert_eq!(silent_after(&[&[Some(1)], &[Some(2)]]), [0; 0]);
         assert_eq!(silent_after(&[&[Some(1), Some(2)], &[Some(1), None]]), [2]);

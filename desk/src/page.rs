@@ -1,14 +1,15 @@
-//! The page: HTML for people, rendered here. It does only what the calls of `http` do, with the same tokens and access log.
+//! The server-rendered web UI. It offers only the operations of the `http` API, and uses the same tokens and access
+//! log.
 //!
 //! Each screen is one function from the desk's state to markup. A browser that asks for the same address as an event stream gets the
 //! markup again whenever it has changed, and a small script swaps the parts that are marked `data-live`.
 //!
 //! Invariants:
-//! 1. What users wrote is text: markup is only made by `maud`, which escapes it.
+//! 1. User input is rendered as text: all markup is built with `maud`, which escapes it.
 //! 2. No screen's cost grows with the journal or the ledger.
-//! 3. A confined token sees what the calls of `http` show it, and no more.
-//! 4. `GET` changes nothing, and any other request must come from this page.
-//! 5. Nothing is done for a form but by the button of a screen that says in words what will happen.
+//! 3. A party-scoped token sees no more than the API shows it.
+//! 4. `GET` changes nothing, and any other request must come from the web UI's own origin.
+//! 5. A form takes effect only when confirmed on a screen that describes what will happen.
 
 mod visit;
 mod session;
@@ -59,7 +60,7 @@ use crate::http::guard::guard;
 
 pub(crate) use parts::file_stem;
 
-/// Nothing inline, nothing from elsewhere, and no framing.
+/// The Content Security Policy, which forbids inline code, external resources and framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -111,7 +112,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route_layer(from_fn_with_state(Arc::clone(desk), for_browsers))
 }
 
-/// The parameters and the fields of forms that routes take. Any other is refused.
+/// Declares the query parameters and form fields that each route accepts. All others are refused.
 fn declared() -> DeclaredRoutes {
     use DeclaredBody::{Form, None, Other};
     const INSTRUCTION: &[&str] = &[
@@ -196,7 +197,7 @@ fn declared() -> DeclaredRoutes {
         .with("POST", "/sign-in", &[], Form(&["token", "next"]))
 }
 
-/// Takes the token from the session, refuses requests of other sites, and shows problems as pages.
+/// Middleware that reads the token from the session, refuses cross-site requests, and renders errors as HTML.
 async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) -> Response {
     let signed_in = session::signed_in(&desk, request.headers());
     let token = signed_in.as_ref().map(|session| Arc::clone(&session.token));
@@ -211,7 +212,7 @@ async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next:
     };
     let screen = response.extensions().get::<HttpFailure>().map(|failure| match response.status() {
         StatusCode::UNAUTHORIZED => session::screen(&here, None),
-        // reloading the answer to a form would send it again
+        // Disable automatic updates, because reloading a form's response would resubmit the form.
         _ if !is_read => frame::failure(failure).live(false),
         _ => frame::failure(failure),
     });

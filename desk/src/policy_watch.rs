@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 /// A policy change is not a settlement, so the desk's event stream does not announce it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Marks a copy whose changes the ledger has replaced with others.
+/// The file name suffix of a stored policy history whose changes the ledger has replaced with others.
 const SUPERSEDED: &str = "superseded";
 
 type CopyFault = Box<dyn Error + Send + Sync>;
@@ -55,10 +55,10 @@ const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
 
 #[derive(Debug)]
 pub(crate) struct PolicyWatch {
-    /// Holds a party file without keys for each party that has a policy.
+    /// The directory with one party file, without keys, for each party that has a signing policy.
     folder: PathBuf,
     alerts: watch::Sender<BTreeMap<(Party, PolicyAlert), String>>,
-    /// Why keys in an HSM cannot sign.
+    /// The current errors that prevent keys in an HSM from signing.
     token_faults: watch::Sender<BTreeSet<String>>,
 }
 
@@ -96,7 +96,8 @@ impl PolicyWatch {
         }
     }
 
-    /// Returns whether the copy now equals the ledger's changes, and no lost change awaits a review.
+    /// Stores a party's policy changes. Returns whether the stored changes now match the ledger's and no lost change
+    /// awaits review.
     async fn update_copy(&self, engine: &Engine, status: &PolicyStatus) -> bool {
         let (party, folder, mut file) = (status.party, self.folder.clone(), PartyFile::new(status.party));
         file.ledger = Some(status.head.cluster);
@@ -169,8 +170,8 @@ fn recovery_warning(engine: &Engine, status: &PolicyStatus) -> Option<String> {
     ))
 }
 
-/// Stores the ledger's changes, and never discards one. Returns false if the ledger lacks a stored change, including one
-/// in a superseded copy.
+/// Stores the ledger's policy changes without discarding any stored change. Returns false if a stored change, even in a
+/// superseded file, is missing from the ledger.
 fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
     let path = folder.join(format!("{}.party", file.party.address()));
     let stored = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };

@@ -11,7 +11,7 @@ use crate::desk::Desk;
 use crate::metrics::DeskCounters;
 use crate::tokens::{AccessToken, TokenRight, Tokens};
 
-/// An authenticated request.
+/// The authenticated caller of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Principal {
     pub(crate) token: Arc<AccessToken>,
@@ -19,7 +19,7 @@ pub(crate) struct Principal {
     tokens: Arc<Tokens>,
     access_log: Arc<AccessLog>,
     counters: Arc<DeskCounters>,
-    /// Where its failed instructions are noted. `None` for those of a file, whose lines are noted instead.
+    /// The store for the caller's failed instructions. `None` for a file, whose results are recorded per line instead.
     results: Option<Arc<Results>>,
 }
 
@@ -35,7 +35,7 @@ impl Principal {
         }
     }
 
-    /// The same as the sender of a file.
+    /// Returns a copy of this principal for executing a file, which does not record failed instructions individually.
     pub(crate) fn of_file(&self) -> Arc<Self> {
         Arc::new(Self { results: None, ..self.clone() })
     }
@@ -48,7 +48,7 @@ impl Principal {
         self.access_log.write(&self.requester, entry)
     }
 
-    /// Checks that it may administer, and logs a change before it is made.
+    /// Checks that the token has the `administer` right, and logs a change before it is made.
     pub(crate) fn log_change(&self, what: &str, to: &impl serde::Serialize) -> Result<(), Problem> {
         self.token.may(TokenRight::Administer)?;
         self.log(&AccessEntry::Change { what, to: serde_json::to_value(to).unwrap_or_default() })
@@ -94,7 +94,7 @@ impl Caller for Principal {
 
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {
         self.counters.record_instruction(&result);
-        // the outcome stands, and the failure is logged
+        // A failed write is logged and does not change the instruction's outcome.
         drop(self.log(&AccessEntry::result(index, instruction, result.map_err(EngineError::code))));
         if let (Err(error), Some(results)) = (result, &self.results) {
             results.note_failure(&self.owner(), instruction, error);

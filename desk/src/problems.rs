@@ -1,4 +1,4 @@
-//! The one place where the engine's errors become problems with an HTTP status, also in the report on a line of a file.
+//! Converts the engine's errors to HTTP error responses, including the errors in a file's line reports.
 
 use desk_engine::{EngineError, FileFault, FileSumView, KeptView, LineReport, SettlementView, TableReading};
 use proto::problem::{REPORT_BYTES_MAX, abridged, codes};
@@ -24,7 +24,8 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
     }
 }
 
-/// The problem of a whole file. Each question is also a violation, whose field is the option that answers it.
+/// Converts a file-level fault to an HTTP error. Each ambiguity becomes a violation whose field is the option that
+/// resolves it.
 #[must_use]
 pub fn file_failure(fault: FileFault) -> HttpFailure {
     let detail = fault.to_string();

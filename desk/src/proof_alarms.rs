@@ -26,7 +26,8 @@ impl ProofAlarms {
         }
     }
 
-    /// Removing a key does not settle its alarm, so the alarm is kept until other provers have attested the batch.
+    /// Updates the provers' statuses. Removing a prover's key does not resolve its alarm, which is retained until other
+    /// provers attest the batch.
     fn update(&self, status: ProofStatus) {
         self.0.send_modify(|provers| {
             provers.retain(|prover| {

@@ -1,4 +1,5 @@
-//! Who has lately lost which race to whom, anywhere on an open ledger. Read from the batches, and only while somebody looks.
+//! Finds recent transaction conflicts and their winners, across the whole ledger if it is open. Batches are scanned
+//! only on demand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use crate::batches::{self, Decided};
 
 /// How far a scan goes back, in batches.
 pub(crate) const SCAN_BATCHES: u64 = 2_000;
-/// Evidence that one scan reads at most, in bytes. The next scan goes on from there.
+/// The maximum number of bytes of batches that one scan reads. The next scan resumes where it stopped.
 const SCAN_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Lost races that are kept: the last ones.
+/// The number of most recent conflicts that are retained.
 pub(crate) const RACES_MAX: usize = 1_000;
-/// Winners that one scan asks the ledger for, because they are not in the loser's batch.
+/// The maximum number of ledger lookups per scan for winning transactions that are not in the loser's batch.
 const LOOKUPS_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -43,11 +44,11 @@ pub(crate) struct LostRace {
     pub(crate) winner: Option<Party>,
     pub(crate) prize: RacePrize,
     pub(crate) output: Option<OutputId>,
-    /// The transaction that won, until its signer has been asked for.
+    /// The id of the winning transaction, while its signer has not yet been looked up.
     unresolved_winner: Option<TransactionId>,
 }
 
-/// What two transactions both wanted.
+/// The resource that two transactions competed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RacePrize {
     Position(Symbol),
@@ -75,8 +76,8 @@ impl Races {
         Self { engine: Arc::clone(engine), read: tokio::sync::Mutex::default() }
     }
 
-    /// The races that were lost in the last [`SCAN_BATCHES`] batches, as far as they have been read. A confined caller
-    /// sees those that it has lost, and no winner but itself. Safe to cancel.
+    /// Returns the conflicts found so far in the last [`SCAN_BATCHES`] batches. A party-scoped caller sees only
+    /// conflicts that its parties lost, with other winners hidden. This method is cancel-safe.
     pub(crate) async fn lost(&self, sight: &Sight) -> Result<Vec<LostRace>, Problem> {
         let mut races = self.read.lock().await;
         let newest = self.engine.follower().reached();

@@ -1,4 +1,4 @@
-//! Joins the API, the page, the probes and the metrics.
+//! Combines the routes of the API, the web UI, the health probes and the metrics.
 
 use std::sync::Arc;
 

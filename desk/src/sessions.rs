@@ -1,4 +1,5 @@
-//! The sessions of the page. A cookie holds a random pass; the desk keeps its hash, so it can end a session for good.
+//! Web UI sessions. A cookie holds a random session secret, and the desk stores the secret's hash so that it can revoke
+//! the session permanently.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,50 +15,50 @@ use tokio::sync::watch;
 
 use crate::tokens::{AccessToken, Tokens, hash, new_secret};
 
-/// A long working day.
+/// The lifetime of a session, which covers a long working day.
 pub(crate) const SESSION_LENGTH: Duration = Duration::from_secs(12 * 3_600);
-/// Sessions of one token at most. A further one ends the oldest.
+/// The maximum number of sessions per token. Starting another ends the oldest.
 const SESSIONS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct StoredSession {
-    /// The hash of its token's secret.
+    /// The hash of the secret of the token that signed in.
     token: String,
-    /// Its end, in milliseconds since 1970.
+    /// The session's expiry, in milliseconds since the Unix epoch.
     until: u64,
 }
 
-/// By the hashes of their passes.
+/// Sessions, keyed by the hash of their session secret.
 type SessionTable = BTreeMap<String, StoredSession>;
 
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    /// Locked while the table changes.
+    /// The path of the session file. Its lock serialises changes to the table.
     file: Mutex<PathBuf>,
     table: watch::Sender<SessionTable>,
     tokens: Arc<Tokens>,
 }
 
 impl Sessions {
-    /// If the file cannot be used, everybody signs in again.
+    /// Loads the sessions from `file`. If the file is unreadable, all users must sign in again.
     pub(crate) fn open(file: PathBuf, tokens: &Arc<Tokens>, now: LogTime) -> Self {
         let table = read(&file).unwrap_or_else(|fault| {
             tracing::warn!(%fault, file = %file.display(), "cannot read the session file, so all web UI users must sign in again");
             SessionTable::new()
         });
         let sessions = Self { file: Mutex::new(file), table: watch::Sender::new(table), tokens: Arc::clone(tokens) };
-        // the failure is logged
+        // `end` has already logged any failure.
         drop(sessions.end(&[], now));
         sessions
     }
 
-    /// The token of a pass, unless its session has ended.
+    /// Returns the access token for a session secret, or `None` if the session has ended.
     pub(crate) fn token(&self, pass: &str, now: LogTime) -> Option<Arc<AccessToken>> {
         let table = self.table.borrow();
         self.tokens.of_hash(&table.get(&hash(pass)).filter(|session| now.unix_millis() < session.until)?.token)
     }
 
-    /// Begins a session in the place of those of `replaced`, and returns its pass. Blocks on the disk.
+    /// Starts a session, ends the sessions in `replaced`, and returns the new session secret. Blocks on disk I/O.
     pub(crate) fn begin(&self, secret: &str, replaced: &[String], now: LogTime) -> Result<String, Problem> {
         let (pass, token) = (new_secret(), hash(secret));
         let until = now.plus_millis(SESSION_LENGTH.as_secs() * 1_000).unix_millis();
@@ -72,7 +73,7 @@ impl Sessions {
         Ok(pass)
     }
 
-    /// Ends the sessions of these passes, and those of tokens that are gone: a token may come back. Blocks on the disk.
+    /// Ends the given sessions, and those of revoked tokens because a token could be added again. Blocks on disk I/O.
     pub(crate) fn end(&self, passes: &[String], now: LogTime) -> Result<(), Problem> {
         self.change(passes, now, |_| {})
     }
@@ -89,10 +90,10 @@ impl Sessions {
             return Ok(());
         }
         let text = serde_json::to_vec(&table).expect("the keys are strings");
-        // first, so that a session ends in this process even if the disk fails
+        // Update the in-memory table first, so that a session ends in this process even if the write fails.
         self.table.send_replace(table);
         seams::files::replace_with_mode(&file, &text, 0o600).map_err(|fault| {
-            // on a full disk this still works, and no ended session returns with the next start
+            // Deleting the file works even on a full disk, and prevents ended sessions from returning after a restart.
             drop(fs::remove_file(&*file));
             disk_failed("session file", fault)
         })

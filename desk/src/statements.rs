@@ -1,4 +1,4 @@
-//! Statements as callers get them: with names and decimals, as JSON or as a file.
+//! Formats statements for callers, with names and decimals, as JSON or as a downloadable file.
 
 mod pages;
 
@@ -154,13 +154,13 @@ struct MovementGapView {
     until: String,
 }
 
-/// A statement with all that is needed to write it.
+/// A statement with the names, decimals and time zone needed to format it.
 #[derive(Debug)]
 pub(crate) struct NamedStatement {
     pub(crate) statement: Statement,
-    /// All that it names, in alphabetical order.
+    /// The assets that appear in the statement, in alphabetical order.
     pub(crate) assets: Vec<AssetType>,
-    /// The decimals and the name of each.
+    /// The decimals and display name of each asset.
     units: BTreeMap<AssetType, (u8, String)>,
     book: Arc<AddressBook>,
     zone: DeskTimeZone,
@@ -186,7 +186,8 @@ impl NamedStatement {
         Ok(Self { statement, assets, units, book, zone, netted, limit })
     }
 
-    /// The statement in a format, with a link to its next page. A long one takes too long for the runtime.
+    /// Builds the HTTP response in `format`, with a link to any next page. Formatting runs on the blocking pool,
+    /// because a long statement would stall the runtime.
     pub(crate) async fn answer(
         self,
         desk: &Arc<Desk>,
@@ -228,7 +229,7 @@ impl NamedStatement {
         self.netted.contains(&posting.sequence)
     }
 
-    /// What a reader has to know beyond the figures.
+    /// Returns notes for the reader about gaps, netting and any remaining parts of the statement.
     pub(crate) fn remarks(&self) -> Vec<String> {
         let Statement { from, to, gaps, has_more, .. } = &self.statement;
         let of_gap = |MovementGap { from: first, until, .. }: &MovementGap| {
@@ -394,7 +395,7 @@ impl NamedStatement {
     }
 }
 
-/// A period ends before `end`, so this is its last millisecond.
+/// Returns the last millisecond of a period whose exclusive end is `end`.
 const fn last_before(end: LogTime) -> LogTime {
     LogTime::from_unix_millis(end.unix_millis().saturating_sub(1))
 }

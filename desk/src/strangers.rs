@@ -1,4 +1,5 @@
-//! Bounds what requests without a valid token write to the access log. They can do nothing, and anybody can send them.
+//! Limits how much unauthenticated requests write to the access log. Such requests have no effect, and anyone can send
+//! them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,11 +7,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// How often the counts are written, and lines are allowed again.
+/// How often the summary is logged and the limit on individual log lines is reset.
 pub(crate) const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
-/// Requests of an interval that get a line of their own.
+/// The maximum number of unauthenticated requests logged individually per interval.
 const LINES_MAX: u32 = 60;
-/// Addresses that a summary names.
+/// The maximum number of client addresses listed in a summary.
 const ADDRESSES_MAX: usize = 32;
 
 /// The requests without a valid token since the last summary.
@@ -18,14 +19,14 @@ const ADDRESSES_MAX: usize = 32;
 pub(crate) struct Strangers {
     #[serde(skip)]
     lines: u32,
-    /// How many got no line.
+    /// The number of requests that were not logged individually.
     pub(crate) requests: u64,
-    /// How many of these came from each of the first addresses.
+    /// The number of unlogged requests per client address, for the first addresses seen.
     addresses: BTreeMap<IpAddr, u64>,
 }
 
 impl Strangers {
-    /// Whether a request gets a line of its own. If not, it is counted.
+    /// Returns whether to log a request individually. Otherwise, counts the request for the summary.
     pub(crate) fn admit(&mut self, from: Option<IpAddr>) -> bool {
         if self.lines < LINES_MAX {
             self.lines += 1;

@@ -1,4 +1,4 @@
-//! Bearer tokens and their rights. Only hashes of the secrets are kept, except for the administrator's own file.
+//! Bearer tokens and their rights. Only hashes of the secrets are stored, except in the administrator's token file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -39,11 +39,12 @@ pub(crate) enum TokenRight {
 pub(crate) struct AccessToken {
     pub(crate) name: String,
     pub(crate) rights: BTreeSet<TokenRight>,
-    /// The parties that it may act for; `None` for all.
+    /// The parties that the token may act for, or `None` for all parties.
     pub(crate) parties: Option<BTreeSet<Party>>,
-    /// Whether it sees only what concerns those parties.
+    /// Whether the token is party-scoped, so that it sees only the activity of `parties`.
     pub(crate) is_confined: bool,
-    /// The most that one instruction may deliver. Assets without a limit are forbidden; `None` permits everything.
+    /// The maximum quantity of each asset that one instruction may deliver. Unlisted assets are forbidden, and `None`
+    /// means no limits.
     pub(crate) limits: Option<BTreeMap<AssetType, Quantity>>,
 }
 
@@ -62,12 +63,12 @@ impl AccessToken {
         if self.is_confined { Sight::confined_to(self.parties.clone().unwrap_or_default()) } else { Sight::ALL }
     }
 
-    /// Refuses a party whose balances it may not see.
+    /// Fails if the token may not see the party's balances.
     pub(crate) fn may_see(&self, party: &Party) -> Result<(), Problem> {
         self.require(self.sight().includes(party), || "sees only its own parties".to_owned())
     }
 
-    /// Checks all that a party pays in these legs.
+    /// Fails if the party's total payments in `legs` exceed the token's limits.
     pub(crate) fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         let Some(limits) = &self.limits else { return Ok(()) };
         let mut left = limits.clone();
@@ -97,7 +98,7 @@ impl AccessToken {
     }
 }
 
-/// A token in the file.
+/// A token as stored in `tokens.json`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StoredToken {
@@ -105,22 +106,23 @@ struct StoredToken {
     blake3: String,
     rights: BTreeSet<TokenRight>,
     parties: Option<Vec<String>>,
-    /// Left out if false. Otherwise older programs refuse the file, instead of showing the token everything.
+    /// Whether the token is party-scoped. The field is written only if true, which makes older releases refuse the file
+    /// instead of giving the token full visibility.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     confined: bool,
-    /// Minor units by asset.
+    /// The delivery limit for each asset, in minor units.
     limits: Option<BTreeMap<String, i128>>,
 }
 
 /// The file in the data directory with all tokens except the administrator's.
 pub(crate) const TOKENS_FILE: &str = "tokens.json";
 
-/// By the hashes of their secrets.
+/// Access tokens, keyed by the hash of their secret.
 type TokenTable = BTreeMap<String, Arc<AccessToken>>;
 
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    /// Locked while the table changes.
+    /// The path of the token file. Its lock serialises changes to the table.
     file: Mutex<PathBuf>,
     table: watch::Sender<TokenTable>,
 }
@@ -200,7 +202,8 @@ impl Tokens {
     }
 }
 
-/// The name of a token, in lower case. It stands in paths and logs, so it is simpler than that of a party.
+/// Validates a token name and converts it to lower case. The rules are stricter than for party names, because token
+/// names appear in URL paths and logs.
 pub(crate) fn valid_token_name(text: &str) -> Result<String, Problem> {
     let name = text.trim().to_ascii_lowercase();
     let is_valid = name.len() <= NAME_BYTES_MAX

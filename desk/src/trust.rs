@@ -11,16 +11,17 @@ use desk_engine::{DeskFault, Engine};
 use ledger::Head;
 use tokio::time::sleep;
 
-/// The pause between two checks. It is shorter than any period of history, so the proof of a check is never pruned.
+/// The interval between trust checks. It is shorter than any history retention period, so the proof that a check needs
+/// is never pruned.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How many checks in a row may fail while the journal grows. An election or the restart of a node costs one or two.
 const FAILURES_MAX: u32 = 10;
 
-/// The desk's trust file.
+/// Holds the desk's trust file and periodically checks the ledger against it.
 #[derive(Debug)]
 pub(crate) struct TrustWatch {
     newest: Mutex<Arc<TrustFile>>,
-    /// What was logged last, so that a lasting warning is logged once.
+    /// The warnings from the last check, so that a persistent warning is logged only once.
     warnings: Mutex<Vec<String>>,
 }
 
@@ -43,7 +44,7 @@ impl TrustWatch {
         Ok(())
     }
 
-    /// Returns only if the desk must not go on.
+    /// Checks the ledger periodically, and returns only if the desk must stop.
     pub(crate) async fn watch(&self, engine: &Engine) -> DeskFault {
         let (mut previous, mut failures) = (None, 0);
         loop {
@@ -52,7 +53,8 @@ impl TrustWatch {
             match self.check(engine, followed).await {
                 Err(fault) => return fault,
                 Ok(true) => failures = 0,
-                // during an outage the desk reports nothing new, and may wait for ever
+                // Count a failure only if the journal advanced. During an outage the desk reports nothing new, so it
+                // can wait indefinitely.
                 Ok(false) => failures += u32::from(followed != previous),
             }
             previous = followed;
@@ -117,7 +119,7 @@ impl TrustWatch {
     }
 }
 
-/// `None` if that cannot be told.
+/// Returns whether the trusted log contains the journal's head, or `None` if that cannot be determined.
 async fn has_journal(trust: &Trust, engine: &Engine, followed: Option<Head>) -> Result<Option<bool>, TrustFault> {
     match followed {
         None => Ok(Some(true)),

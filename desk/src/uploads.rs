@@ -1,7 +1,8 @@
-//! Files that people have dropped on the page. Each is checked, and settled when its owner says so, also if the browser is closed.
+//! Trade files uploaded through the web UI. Each gets a dry run, and is settled when its owner confirms. Processing
+//! continues if the browser is closed.
 //!
-//! Deliberately absent: a file that outlives the process. Only its results do. After a restart, it is dropped again, and settles
-//! nothing twice.
+//! Uploads deliberately do not survive a restart, although their results do. Uploading a file again settles nothing
+//! twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,9 +22,10 @@ use crate::principal::Principal;
 use crate::problems::file_failure;
 use crate::tokens::AccessToken;
 
-/// Files that are kept, each with its answer, on the disk. A further one displaces the oldest that is idle.
+/// The maximum number of uploads retained on disk with their response files. A further upload evicts the oldest idle
+/// upload.
 pub(crate) const UPLOADS_MAX: usize = 8;
-/// Lines that are kept for the screen: of the first ones, and again of those that have failed.
+/// The maximum number of failed lines, and separately of other lines, retained for display.
 pub(crate) const SHOWN_LINES_MAX: usize = 100;
 pub(crate) const NAME_CHARACTERS_MAX: usize = 120;
 
@@ -34,37 +36,38 @@ pub(crate) struct Uploads(Mutex<VecDeque<Arc<Upload>>>);
 pub(crate) struct Upload {
     pub(crate) id: u64,
     pub(crate) name: String,
-    /// The name of the token that has brought it.
-    /// With its rights, so that a later token of the same name does not see it.
+    /// The token that uploaded the file. Its rights are compared too, so that a later token with the same name cannot
+    /// see the upload.
     owner: Arc<AccessToken>,
     file: SpooledFile,
     pass: Mutex<UploadPass>,
 }
 
-/// One pass over a file: a check, or its settlement.
+/// The progress and results of one run of an uploaded file, either a dry run or the settlement.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UploadPass {
     pub(crate) options: FileOptions,
-    /// The name under which its answers are saved, once they leave no question.
+    /// The mapping name under which to save the chosen options, once they resolve every ambiguity.
     pub(crate) save_as: Option<String>,
-    /// `None` for ISO 20022, and until the header is found.
+    /// How the file's columns were interpreted. `None` for ISO 20022, and until the header is found.
     pub(crate) reading: Option<TableReading>,
-    /// `None` until the file has been read once.
+    /// The number of lines in the file, or `None` until the file has been read once.
     pub(crate) lines: Option<u64>,
-    /// Lines by the name of their status.
+    /// The number of lines with each status, keyed by status name.
     pub(crate) counts: BTreeMap<&'static str, u64>,
-    /// Those of the understood lines that have settled before.
+    /// The number of valid lines that had already settled before this run.
     pub(crate) settled_before: u64,
     pub(crate) first: Vec<LineResult>,
     pub(crate) failed: Vec<LineResult>,
-    /// Whether its new instructions wait for an approval.
+    /// Whether the file's new instructions need approval.
     pub(crate) needs_approval: bool,
-    /// The file with which its lines wait for that: itself, or the one that has brought them first.
+    /// The id of the file whose approval these lines await: this file, or the file that first submitted them.
     pub(crate) awaited: Option<u64>,
-    /// What a check has found that it would move.
+    /// The totals that the file would move, as calculated by a dry run.
     pub(crate) sums: Vec<FileSumView>,
     pub(crate) end: Option<PassEnd>,
-    /// Whether it is a check instead of the settlement that was asked for, because `read_with` had changed.
+    /// Whether the requested settlement was replaced by another dry run, because the date or the address book had
+    /// changed.
     pub(crate) is_repeated: bool,
     read_with: Option<(CalendarDay, Arc<AddressBook>)>,
     stop: CancellationToken,
@@ -91,7 +94,7 @@ impl Uploads {
         Ok(upload)
     }
 
-    /// The caller's own, newest first.
+    /// Returns the caller's uploads, newest first.
     pub(crate) fn of(&self, by: &Principal) -> Vec<Arc<Upload>> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.iter().rev().filter(|upload| upload.owner == by.token).cloned().collect()
@@ -103,13 +106,13 @@ impl Upload {
         self.lock().clone()
     }
 
-    /// No further line begins. Those that are under way go on.
+    /// Stops starting new lines. In-flight lines continue.
     pub(crate) fn stop(&self) {
         self.lock().stop.cancel();
     }
 
-    /// Begins a pass, unless one is under way. It settles only what a whole check has shown: with the options of that check, on the
-    /// same day, and with the same names and mapping. Otherwise it checks again.
+    /// Starts a run, unless one is in progress. Settlement requires a completed dry run, and uses its options. If the
+    /// date, names or mapping have changed since, the file must be checked again instead.
     pub(crate) fn begin(
         self: &Arc<Self>,
         desk: &Arc<Desk>,
@@ -198,7 +201,7 @@ impl UploadPass {
         self.counts.get(status.name()).copied().unwrap_or_default()
     }
 
-    /// The lines that a check has understood, and that have not settled before.
+    /// Returns the number of lines that passed the dry run and have not already settled.
     pub(crate) fn new_lines(&self) -> u64 {
         self.count(LineStatus::Understood).saturating_sub(self.settled_before)
     }

@@ -1,7 +1,8 @@
 //! Resolves one gridlock with the default budget, for `scripts/measure-netting`.
 //!
-//! Reads the most trades that may settle, then a line of balances, then a line for each trade: its weight, and for each leg the
-//! paying account, the paid account and the amount. Prints the weight of gross settlement, then the places of the chosen trades.
+//! Reads the maximum number of trades to settle, a line of balances, and one line per trade. A trade line has the
+//! weight, followed by each leg's paying account, receiving account and amount. Prints the weight achieved by gross
+//! settlement, then the indices of the chosen trades.
 
 use std::error::Error;
 

@@ -2,10 +2,10 @@
 
 use std::ops::{Add, AddAssign, Neg, SubAssign};
 
-/// 2⁶⁴.
+/// The number of values that the low word can hold, 2⁶⁴.
 const LOW_RANGE: f64 = 18_446_744_073_709_551_616.0;
 
-/// `high` × 2⁶⁴ + `low`.
+/// A signed 192-bit integer with the value `high` × 2⁶⁴ + `low`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Amount {
     high: i128,

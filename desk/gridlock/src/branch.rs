@@ -1,26 +1,28 @@
-//! Branch and bound on a window, depth first: fixes a trade that the relaxation settles in part, with all that follows from it.
+//! Depth-first branch and bound on a window of trades. Each branch fixes a trade that is fractional in the linear
+//! relaxation, then propagates the consequences.
 
 use crate::effort::Effort;
 use crate::model::{Model, Selection};
 use crate::simplex::{Relaxed, Simplex, TOLERANCE};
 use crate::window::Window;
 
-/// A share this close to 0 or 1 is taken for it.
+/// A trade's settled fraction is treated as integral if it is this close to 0 or 1.
 const WHOLE_WITHIN: f64 = 1e-7;
-/// A smaller change of a share says little about the cost of a whole one.
+/// The minimum divisor in a pseudocost update. A smaller change in a trade's fraction predicts the cost of a full
+/// change poorly.
 const SHARE_MIN: f64 = 0.05;
-/// The work of looking at one change of a row.
+/// The work, in budget steps, charged for examining one coefficient of a row.
 const CHANGE_STEPS: usize = 6;
 
-/// How a search has ended.
+/// Whether a branch-and-bound search explored its whole tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Searched {
-    /// The window has no better set.
+    /// The whole tree was explored, so the window has no better selection.
     Wholly,
     Partly,
 }
 
-/// Looks for a heavier set that differs from `best` only in the window, and stores it there.
+/// Searches for a selection of greater weight that differs from `best` only within the window, and stores it in `best`.
 pub(crate) fn search(
     model: &Model,
     window: &Window,
@@ -41,7 +43,7 @@ pub(crate) fn search(
         wanted: wanted_after(window, best),
         best,
     };
-    // the branches not yet taken, each with the length of the trail before it
+    // The unexplored branches, each with the trail length to backtrack to.
     let (mut open, mut taken) = (Vec::new(), None);
     for _ in 0..nodes_max {
         let branch = match tree.visit(taken, effort) {
@@ -64,18 +66,18 @@ pub(crate) fn search(
     Searched::Partly
 }
 
-/// The weight within the window that a better set has at least. Weights are whole numbers.
+/// Returns the weight that a selection must reach within the window to beat `best`, given that weights are integers.
 fn wanted_after(window: &Window, best: &Selection) -> f64 {
     let settled = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.has(**trade));
     settled.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_unit
 }
 
-/// A decision about one trade.
+/// A decision to include or exclude one trade.
 #[derive(Debug, Clone, Copy)]
 struct Branch {
     column: usize,
     is_in: bool,
-    /// The bound and the trade's share before it, if that was fractional.
+    /// The parent node's bound and the trade's settled fraction there, if the trade was fractional.
     before: Option<(f64, f64)>,
 }
 
@@ -84,13 +86,14 @@ struct Tree<'a> {
     window: &'a Window,
     simplex: Simplex<'a>,
     fixed: Vec<Option<bool>>,
-    /// The fixed columns, in that order.
+    /// The columns fixed so far, in order, for backtracking.
     trail: Vec<usize>,
     /// The highest balance that each row can still reach.
     most: Vec<f64>,
-    /// The rows where that has fallen, and nothing has been concluded from it yet.
+    /// The rows whose highest reachable balance has fallen since they were last propagated.
     tightened: Vec<usize>,
-    /// Pseudocosts: what leaving a column out, and taking it in, has cost the bound for each whole share, and how often.
+    /// For each column, the summed loss in the bound per unit change and the sample count, first for excluding the
+    /// column and then for including it.
     losses: Vec<[(f64, f64); 2]>,
     wanted: f64,
     best: &'a mut Selection,
@@ -121,7 +124,8 @@ impl Tree<'_> {
         }
     }
 
-    /// Fixes the trades that a row cannot do with, or without. `None` if a row is overdrawn whatever happens.
+    /// Fixes the trades that must be included or excluded to avoid overdrawing a row. Returns `None` if an overdraft is
+    /// unavoidable.
     fn propagate(&mut self, effort: &mut Effort<'_>) -> Option<()> {
         while let Some(row) = self.tightened.pop() {
             let most = self.most[row] + TOLERANCE;
@@ -157,7 +161,8 @@ impl Tree<'_> {
         }
     }
 
-    /// The trade in part whose two branches are expected to lower the bound most. Chance makes searches of the same window differ.
+    /// Branches on the fractional trade that is expected to lower the bound most. A random factor diversifies repeated
+    /// searches of the same window.
     fn fractional_branch(&self, bound: f64, effort: &mut Effort<'_>) -> Option<Branch> {
         let (mut branch, mut highest) = (None, -1.0);
         for (column, share) in self.simplex.shares().iter().enumerate() {
@@ -178,8 +183,8 @@ impl Tree<'_> {
         self.fixed.iter().position(Option::is_none).map(|column| Branch { column, is_in: true, before: None })
     }
 
-    /// Checks the rounded relaxation in integers. If that overdraws an account by less than floating point sees, branches on one of
-    /// its trades.
+    /// Verifies the rounded relaxation in exact integers. If an account is overdrawn by less than floating point can
+    /// detect, branches on one of that account's trades.
     fn confirm(&mut self, effort: &mut Effort<'_>) -> Option<Branch> {
         let mut found = self.best.clone();
         for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.shares()).zip(&self.fixed) {

@@ -1,6 +1,6 @@
 //! Counts work, and draws the search's random numbers from a fixed sequence.
 
-/// The caller is asked after this much work.
+/// The number of work steps between calls to the caller's interruption check.
 const ASKED_EVERY: u64 = 1_000_000;
 
 pub(crate) struct Effort<'a> {
@@ -34,7 +34,7 @@ impl<'a> Effort<'a> {
         self.spent >= self.allowed
     }
 
-    /// SplitMix64.
+    /// Returns the next pseudorandom number, using SplitMix64.
     fn draw(&mut self) -> u32 {
         self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -42,12 +42,12 @@ impl<'a> Effort<'a> {
         u32::try_from(mixed >> u32::BITS).unwrap_or_default()
     }
 
-    /// A number below `bound`, which is not 0.
+    /// Returns a random number below `bound`, which must not be 0.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.draw()).unwrap_or_default() % bound
     }
 
-    /// A number from 0 to 1.
+    /// Returns a random number from 0 to 1.
     pub(crate) fn fraction(&mut self) -> f64 {
         f64::from(self.draw()) / f64::from(u32::MAX)
     }

@@ -1,4 +1,4 @@
-//! Sets that are found without a search.
+//! Greedy heuristics that select trades without a search.
 
 use std::cmp::Reverse;
 
@@ -9,13 +9,14 @@ pub(crate) fn gross(model: &Model) -> Selection {
     filled(model, Selection::empty(model), (0..model.trades.len()).collect())
 }
 
-/// The best of gross settlement, the same with the heaviest trades first, and of what is left of all trades after shedding.
+/// Returns the best of three selections: gross settlement, gross settlement by descending weight, and all trades minus
+/// those removed to clear overdrafts.
 pub(crate) fn best(model: &Model, gross: Selection) -> Selection {
     let others = [Selection::empty(model), shed(model)].map(|start| completed(model, start));
     others.into_iter().fold(gross, |best, other| if other.weight() > best.weight() { other } else { best })
 }
 
-/// Adds the trades that the set leaves funds for, the heaviest first.
+/// Adds the trades that the selection's remaining balances can fund, in descending order of weight.
 pub(crate) fn completed(model: &Model, selection: Selection) -> Selection {
     filled(model, selection, heaviest_first(model))
 }
@@ -41,8 +42,9 @@ fn filled(model: &Model, mut selection: Selection, mut waiting: Vec<usize>) -> S
     }
 }
 
-/// Begins with all trades, and removes payments of overdrawn accounts: the smallest that suffices, or else the largest. While there
-/// are too many trades, it removes the lightest. This finds circles that are longer than any window.
+/// Starts with all trades and removes payments from overdrawn accounts: the smallest payment that clears the overdraft,
+/// or else the largest. While there are too many trades, removes the trade of lowest weight. This finds cycles that are
+/// longer than any window.
 fn shed(model: &Model) -> Selection {
     let mut selection = Selection::empty(model);
     (0..model.trades.len()).for_each(|trade| selection.set(model, trade, true));

@@ -6,8 +6,9 @@
 //! The problem is NP-hard, so the search runs under a [`Budget`].
 //!
 //! Invariants:
-//! 1. The result overdraws no account. Floating point only guides the search: a set counts once integers have confirmed it.
-//! 2. It weighs at least as much as gross settlement of the trades in their order, whatever the budget.
+//! 1. The result overdraws no account. Floating point only guides the search, and every selection is verified in
+//!    integers.
+//! 2. For any budget, the result's weight is at least that of gross settlement in input order.
 //! 3. The same input and budget give the same result, unless the caller interrupts the search.
 //!
 //! Deliberately absent: parties, assets, ledgers, clocks, threads.
@@ -24,44 +25,45 @@ mod search;
 use effort::Effort;
 use model::Model;
 
-/// The default work for each trade. See "Netting efficiency" in docs/reference/performance.md for its results.
+/// The default search budget per trade, in steps. See "Netting efficiency" in docs/reference/performance.md for
+/// measurements.
 const WORK_PER_TRADE: u64 = 10_000_000;
-/// The default work grows up to this many trades.
+/// The number of trades beyond which the default search budget stops growing.
 const WORK_TRADES_MAX: u64 = 250;
 
 /// An amount that moves between two accounts. An account is what one party holds of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Movement {
-    /// The account that pays, as a place in [`Gridlock::balances`].
+    /// The paying account, as an index into [`Gridlock::balances`].
     pub from: usize,
     /// The account that is paid.
     pub to: usize,
-    /// In minor units.
+    /// The amount moved, in minor units.
     pub amount: u128,
 }
 
-/// Movements that all happen, or none.
+/// A trade whose legs settle atomically, with its weight in the optimisation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WeightedTrade {
-    /// Its legs.
+    /// The movements that make up the trade.
     pub legs: Vec<Movement>,
-    /// What settling it is worth.
+    /// The value of settling the trade. The search maximises the sum of these weights.
     pub weight: u64,
 }
 
-/// Trades that wait, and the funds for them.
+/// A set of queued trades and the balances available to settle them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Gridlock {
-    /// What each account can pay.
+    /// The available balance of each account.
     pub balances: Vec<u128>,
-    /// In the order in which gross settlement would try them.
+    /// The queued trades, in the order in which gross settlement would try them.
     pub trades: Vec<WeightedTrade>,
 }
 
-/// Bounds of a search and of its result.
+/// Limits on a search's work and on the size of its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
-    /// In steps of about one multiplication.
+    /// The maximum amount of work, in steps that each cost about one multiplication.
     pub work: u64,
     /// The most trades that may settle together.
     pub trades_max: usize,
@@ -70,16 +72,16 @@ pub struct Budget {
 /// Trades that can settle together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolution {
-    /// Their places, ascending.
+    /// The indices of the selected trades, in ascending order.
     pub trades: Vec<usize>,
-    /// The sum of their weights.
+    /// The total weight of the selected trades.
     pub weight: u128,
-    /// The weight of what gross settlement settles.
+    /// The total weight that gross settlement would achieve, for comparison.
     pub gross_weight: u128,
 }
 
 impl Budget {
-    /// The default for so many trades.
+    /// Returns the default budget for a gridlock with the given number of trades.
     #[must_use]
     pub fn for_trades(trades: usize, trades_max: usize) -> Self {
         let trades = u64::try_from(trades).unwrap_or(u64::MAX).min(WORK_TRADES_MAX);
@@ -88,8 +90,8 @@ impl Budget {
 }
 
 impl Gridlock {
-    /// The best set that is found within the budget. `is_interrupted` is asked about once in a million steps, and ends the search
-    /// with the best set so far.
+    /// Returns the best selection of trades found within the budget. `is_interrupted` is polled about every million
+    /// steps, and stops the search early if it returns true.
     ///
     /// # Panics
     /// If a leg names an account without a balance.
@@ -107,7 +109,7 @@ impl Gridlock {
     /// Whether no account is overdrawn once all these trades have settled.
     ///
     /// # Panics
-    /// If there is no such trade or account.
+    /// Panics if a trade or account index is out of range.
     #[must_use]
     pub fn is_covered(&self, trades: &[usize]) -> bool {
         let mut balances: Vec<amount::Amount> = self.balances.iter().map(|balance| (*balance).into()).collect();

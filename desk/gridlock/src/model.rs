@@ -1,4 +1,4 @@
-//! The problem in exact integers: the trades that might settle, what each does to the accounts, and sets of them.
+//! An exact integer model of a gridlock: candidate trades, their effects on account balances, and selections of trades.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,15 @@ use crate::amount::Amount;
 /// A trade that might settle.
 #[derive(Debug)]
 pub(crate) struct Candidate {
-    /// Its place in the input.
+    /// The trade's index in the input.
     place: usize,
     pub(crate) weight: u64,
-    /// What it adds to each account that it changes.
+    /// The trade's net change to each account that it affects.
     pub(crate) changes: Vec<(usize, Amount)>,
 }
 
-/// The limit on the number of trades is the last account, from which each trade takes one.
+/// The accounts and candidate trades of a gridlock. The limit on the number of trades is modelled as an extra, last
+/// account, from which each trade pays one unit.
 #[derive(Debug)]
 pub(crate) struct Model {
     pub(crate) balances: Vec<Amount>,
@@ -24,7 +25,7 @@ pub(crate) struct Model {
     pub(crate) users: Vec<Vec<(usize, Amount)>>,
 }
 
-/// A set of trades, with the balances after it.
+/// A set of selected trades, and the balances after they settle.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
     is_in: Vec<bool>,
@@ -58,12 +59,13 @@ impl Model {
         for (number, trade) in trades.iter().enumerate() {
             trade.changes.iter().for_each(|(account, change)| users[*account].push((number, *change)));
         }
-        // the largest payment first
+        // Sort each account's largest payment first.
         users.iter_mut().for_each(|users| users.sort_by_key(|(_, change)| *change));
         Self { balances, trades, users }
     }
 
-    /// A trade is impossible if it takes more than an account has after all that possible trades pay into it.
+    /// Returns whether each trade could ever settle. A trade cannot if it pays more than the account's balance plus all
+    /// inflows from possible trades.
     fn possible_trades(&self) -> Vec<bool> {
         let inflow = |users: &[(usize, Amount)], sum| users.iter().fold(sum, |sum, it| sum + it.1.max(Amount::ZERO));
         let mut most: Vec<Amount> = self.users.iter().zip(&self.balances).map(|(it, own)| inflow(it, *own)).collect();
@@ -90,7 +92,7 @@ impl Model {
         self.balances.len() - 1
     }
 
-    /// The places of a set's trades in the input.
+    /// Returns the input indices of the selected trades.
     pub(crate) fn places(&self, selection: &Selection) -> Vec<usize> {
         self.trades.iter().zip(&selection.is_in).filter(|(_, is_in)| **is_in).map(|(trade, _)| trade.place).collect()
     }
@@ -113,7 +115,7 @@ impl Selection {
         self.balances[account]
     }
 
-    /// Whether the balances pay for one more trade.
+    /// Returns whether the selection's balances can also fund `trade`.
     pub(crate) fn covers(&self, trade: &Candidate) -> bool {
         !trade.changes.iter().any(|(account, change)| (self.balances[*account] + *change).is_negative())
     }

@@ -1,4 +1,5 @@
-//! Large neighbourhood search: branch and bound on all trades in turn with branch and bound on windows of them.
+//! Large neighbourhood search, which alternates branch and bound on all trades with branch and bound on subsets
+//! (windows).
 
 use crate::branch::{self, Searched};
 use crate::effort::Effort;
@@ -9,32 +10,33 @@ use crate::window::Window;
 
 /// The largest tableau, in entries: 4 MB.
 const ENTRIES_MAX: usize = 500_000;
-/// Nodes of the first search of all trades. Each later one has twice as many.
+/// The node limit for the first search over all trades. The limit doubles for each later search.
 const FIRST_NODES: usize = 1_000;
-/// Windows get this many times the work of the search of all trades before them.
+/// The work spent on windows, as a multiple of the work of the preceding search over all trades.
 const WINDOWS_SHARE: u64 = 3;
-/// Nodes of the search of one window.
+/// The node limit for the search of one window.
 const WINDOW_NODES: usize = 300;
-/// A window grows while its searches end within their nodes, and shrinks otherwise.
+/// The minimum window size. A window grows while its searches complete within the node limit, and shrinks otherwise.
 const WINDOW_TRADES_MIN: usize = 16;
 const WINDOW_TRADES_FIRST: usize = 40;
 const WINDOW_TRADES_MAX: usize = 400;
-/// Added to the loss of each trade, as a share of the greatest weight, so that chance orders those without a loss too.
+/// Added to each trade's loss, as a fraction of the greatest weight, so that trades with zero loss are also ranked
+/// randomly.
 const LOSS_MIN: f64 = 0.02;
 /// The work of ranking one trade for a window.
 const RANK_STEPS: usize = 40;
 
-/// The ways to choose a window.
+/// The strategies for choosing which trades to re-optimise in a window.
 #[derive(Debug, Clone, Copy)]
 enum Neighbourhood {
     /// Trades that share accounts, beginning with one that does not settle.
     Connected,
     Random,
-    /// Trades that the relaxation of all would decide otherwise, or nearly so.
+    /// Trades on which the full linear relaxation disagrees, or nearly disagrees, with the best selection.
     Disputed,
 }
 
-/// A set that weighs at least as much as `best`.
+/// Searches within the budget, and returns a selection whose weight is at least that of `best`.
 pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut Effort<'_>) -> Selection {
     let count = model.trades.len();
     if (0..count).all(|trade| best.has(trade)) {
@@ -70,11 +72,11 @@ pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut Effort<'_
             };
         }
     }
-    // trades whose weight is too small for floating point
+    // Add any trades whose weight was too small to register in floating point.
     greedy::completed(model, best)
 }
 
-/// What the relaxation of a window gains by each trade: 0 if it settles in part.
+/// Returns each trade's reduced gain in the window's linear relaxation, which is 0 for a fractional trade.
 fn relaxed_gains(window: &Window, effort: &mut Effort<'_>) -> Vec<f64> {
     let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trades.len()]);
     if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), Relaxed::Bound(_)) {
@@ -83,7 +85,7 @@ fn relaxed_gains(window: &Window, effort: &mut Effort<'_>) -> Vec<f64> {
     gains
 }
 
-/// The `size` trades of lowest rank. A rank is made of the trade and a random number from 0 to 1.
+/// Returns the `size` trades of lowest rank. `rank` receives a trade's index and a random number from 0 to 1.
 fn first_by(count: usize, size: usize, effort: &mut Effort<'_>, rank: impl Fn(usize, f64) -> f64) -> Vec<usize> {
     effort.spend(count * RANK_STEPS);
     let mut ranked: Vec<(f64, usize)> = (0..count).map(|trade| (rank(trade, effort.fraction()), trade)).collect();
@@ -96,14 +98,14 @@ fn first_by(count: usize, size: usize, effort: &mut Effort<'_>, rank: impl Fn(us
     trades
 }
 
-/// Grows a window by trades that use an account of one that it has.
+/// Builds a window by repeatedly adding trades that share an account with a trade already in the window.
 fn connected(model: &Model, best: &Selection, size: usize, effort: &mut Effort<'_>) -> Vec<usize> {
     let count = model.trades.len();
     let start = effort.below(count);
     let first = (start..count).chain(0..start).find(|trade| !best.has(*trade)).unwrap_or(start);
     let (mut trades, mut is_taken) = (vec![first], vec![false; count]);
     is_taken[first] = true;
-    // the trades of the accounts reached so far, and not yet taken
+    // The frontier holds the unvisited trades of the accounts reached so far.
     let (mut near, mut is_reached) = (Vec::new(), vec![false; model.balances.len()]);
     is_reached[model.limit_account()] = true;
     let mut expanded = 0;

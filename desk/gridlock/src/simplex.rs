@@ -6,29 +6,29 @@
 use crate::effort::Effort;
 use crate::window::Window;
 
-/// A bound counts as met within this much.
+/// The numerical tolerance within which a bound counts as satisfied.
 pub(crate) const TOLERANCE: f64 = 1e-9;
-/// Smaller entries are taken for rounding errors.
+/// The smallest usable pivot. Smaller tableau entries are treated as rounding errors.
 const PIVOT_MIN: f64 = 1e-9;
-/// The tableau is made anew after this many pivots, before rounding errors add up.
+/// The tableau is rebuilt after this many pivots, before rounding errors accumulate.
 const PIVOTS_MAX: usize = 2_000;
 /// The work of looking at one column or row, compared with updating one entry.
 const SCAN_STEPS: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Relaxed {
-    /// No set weighs more than this.
+    /// An upper bound on the weight of any selection.
     Bound(f64),
-    /// There is no set that weighs more than was asked for.
+    /// No selection can reach the target weight.
     Worse,
-    /// The method has not ended.
+    /// The simplex method reached its pivot or work limit before converging.
     Undecided,
 }
 
 #[derive(Debug)]
 pub(crate) struct Simplex<'a> {
     window: &'a Window,
-    /// By rows: how each basic variable changes with each of the others.
+    /// The row-major matrix of how each basic variable changes with each nonbasic variable.
     tableau: Vec<f64>,
     /// How the weight changes with each variable that is not basic.
     gains: Vec<f64>,
@@ -37,7 +37,7 @@ pub(crate) struct Simplex<'a> {
     values: Vec<f64>,
     bounds: Vec<(f64, f64)>,
     pivots: usize,
-    /// Kept for their memory.
+    /// A scratch buffer, stored (like `pivot_row`) to reuse its allocation.
     entering: Vec<(f64, usize)>,
     pivot_row: Vec<f64>,
 }
@@ -63,18 +63,18 @@ impl<'a> Simplex<'a> {
         }
     }
 
-    /// The share of each column that settles.
+    /// Returns the fraction of each trade that settles in the current solution.
     pub(crate) fn shares(&self) -> &[f64] {
         &self.values[..self.nonbasic.len()]
     }
 
-    /// The columns that settle wholly or not at all, each with what the bound gains by a greater share.
+    /// Returns the nonbasic columns, each with the change in the bound per unit increase of its settled fraction.
     pub(crate) fn reduced_gains(&self) -> impl Iterator<Item = (usize, f64)> {
         let all = self.nonbasic.iter().copied().zip(self.gains.iter().copied());
         all.filter(|(variable, _)| *variable < self.nonbasic.len())
     }
 
-    /// Solves it with these columns fixed. Gives up as soon as the bound is below `wanted`.
+    /// Solves the relaxation with the given columns fixed. Stops as soon as the bound falls below `target_weight`.
     pub(crate) fn solve(&mut self, fixed: &[Option<bool>], wanted: f64, effort: &mut Effort<'_>) -> Relaxed {
         if self.pivots >= PIVOTS_MAX {
             *self = Self::new(self.window);
@@ -117,8 +117,8 @@ impl<'a> Simplex<'a> {
         worst
     }
 
-    /// The place of the variable that brings the row to its bound at the least loss. Cheaper ones that do not suffice go to their
-    /// other bounds (the bound-flipping ratio test).
+    /// Chooses the nonbasic variable that brings the row to its bound at the least loss, and returns its index. Cheaper
+    /// variables that are insufficient flip to their other bounds (the bound-flipping ratio test).
     fn entering(&mut self, row: usize, target: f64, effort: &mut Effort<'_>) -> Option<usize> {
         let (width, missing) = (self.nonbasic.len(), target - self.values[self.basic[row]]);
         let mut helpful = std::mem::take(&mut self.entering);

@@ -1,4 +1,5 @@
-//! A window: some trades that are decided anew while all others stay as they are, as a linear program with scaled numbers.
+//! A window is a subset of trades that is re-optimised while all others stay fixed. It is represented as a scaled
+//! linear program.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +7,17 @@ use crate::amount::Amount;
 use crate::effort::Effort;
 use crate::model::{Model, Selection};
 
-/// The work of preparing one change of an account.
+/// The work, in budget steps, charged for preparing one balance change.
 const CHANGE_STEPS: usize = 400;
 
-/// An account that the window's trades could overdraw. Its largest change is 1 or −1.
+/// The constraint for an account that the window's trades could overdraw, scaled so that the largest coefficient is 1
+/// or −1.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) account: usize,
-    /// Its balance without the window's trades, which may be negative.
+    /// The account's balance without the window's trades. It may be negative.
     pub(crate) balance: f64,
-    /// By column, the largest in size first.
+    /// The `(column, balance change)` pairs, in descending order of magnitude.
     pub(crate) changes: Vec<(usize, f64)>,
 }
 
@@ -25,10 +27,10 @@ pub(crate) struct Window {
     pub(crate) trades: Vec<usize>,
     /// The weight of each column. The largest is 1.
     pub(crate) weights: Vec<f64>,
-    /// What a weight of 1 stands for.
+    /// The unscaled weight that a scaled weight of 1 represents.
     pub(crate) weight_unit: f64,
     pub(crate) rows: Vec<Row>,
-    /// The changes of each column, by row.
+    /// The `(row, balance change)` pairs of each column.
     pub(crate) columns: Vec<Vec<(usize, f64)>>,
 }
 
@@ -51,7 +53,8 @@ impl Window {
             if !least.is_negative() {
                 continue;
             }
-            // an inflow that pays for all outflows is no better for being larger, and the relaxation is tighter so
+            // Cap each inflow at the amount that covers all outflows. Any excess is useless, and the cap tightens the
+            // relaxation.
             let mut changes: Vec<(usize, f64)> =
                 changes.iter().map(|(column, change)| (*column, (*change).min(-least).approximate())).collect();
             changes.sort_by(|one, other| other.1.abs().total_cmp(&one.1.abs()));

@@ -1,4 +1,4 @@
-//! How a request asks for a dry run. Whatever may mean one is either taken for one or refused.
+//! Parses the `dry_run` parameter. Anything that may be intended as a dry run is either treated as one or refused.
 
 use axum::http::Uri;
 use proto::Problem;
@@ -13,17 +13,17 @@ pub(super) fn asks_for_dry_run(uri: &Uri) -> Result<bool, Problem> {
     is_dry_run(pairs.iter().find(|(name, _)| name == PARAMETER).map(|(_, value)| value.as_str()))
 }
 
-/// Reads the value of the parameter.
+/// Parses the value of the `dry_run` parameter.
 pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
     match value.map(str::to_ascii_lowercase).as_deref() {
-        // whoever writes the word without a value does not want to settle
+        // A caller that passes `dry_run` without a value does not intend to settle.
         Some("" | "true" | "1" | "yes" | "on") => Ok(true),
         Some("false" | "0") | None => Ok(false),
         Some(_) => Err(Problem::bad_request(PARAMETER, "must be `true` or `false`")),
     }
 }
 
-/// The problem of a JSON object that asks for a dry run in a field.
+/// Returns an error if a JSON body has `dry_run` as a field, since it must be a query parameter.
 pub(super) fn misplaced_dry_run(json: &[u8]) -> Option<Problem> {
     json.windows(3).find(|letters| letters.eq_ignore_ascii_case(b"dry"))?;
     let fields: std::collections::BTreeMap<String, serde::de::IgnoredAny> = rest::json_body(json).ok()?;

@@ -1,4 +1,4 @@
-//! Events as a stream that resumes. Each reader reads the journal at its own pace, so a slow one costs no memory.
+//! The resumable event stream. Each client reads the journal at its own pace, so a slow client causes no buffering.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::guard::MaySee;
 use crate::desk::Desk;
 use crate::principal::Principal;
 
-/// How soon a stream without events ends when its token is revoked, or the desk has lost the ledger.
+/// How often an idle stream checks whether its token was revoked or the desk has lost contact with the ledger.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -64,7 +64,8 @@ pub(super) async fn watch_events(
     let filter = desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?;
     let viewer = filter.party;
     let cursor = desk.engine.reader().events(ReadRequest { filter, after, skip_gaps: asked.skip_gaps }).await?;
-    // an id without data, so that a reader that is cut off before its first event misses nothing
+    // Send an id without data first, so that a client that disconnects before its first event can resume without
+    // missing any.
     let beginning = Event::default().id(cursor.beginning().to_string());
     let stopping = desk.engine.until_stopped();
     let pages = stream::unfold(Some(cursor), move |cursor| {

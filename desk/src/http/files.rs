@@ -1,4 +1,4 @@
-//! `POST /v1/files`: a file of trades in, and its answer out.
+//! `POST /v1/files`, which accepts a trade file and returns its response file.
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -132,7 +132,7 @@ pub(super) async fn settle_file(
 impl FileQuery {
     fn options(self) -> Result<FileOptions, Problem> {
         let mut options = FileOptions { dry_run: is_dry_run(self.dry_run.as_deref())?, ..FileOptions::default() };
-        // not with the others, so that an empty value is refused
+        // Handle `keep` separately from the other options, so that an empty value is refused.
         self.keep.iter().try_for_each(|keep| options.answer("keep", keep))?;
         for (option, value) in [
             ("party", self.party),
@@ -161,7 +161,6 @@ fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
             "must not be a multipart form: send the raw file, for example with curl --data-binary @FILE",
         ));
     }
-    // a key does not cover the query, so the answer to a dry run would be repeated for the real one
     if headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(Problem::bad_request(
             "Idempotency-Key",

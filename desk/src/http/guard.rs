@@ -1,4 +1,4 @@
-//! What every request with a token passes: authentication and the access log. Also reads bodies.
+//! Middleware for authentication and access logging, and extractors for request bodies and token rights.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use crate::tokens::{AccessToken, TokenRight};
 
 /// The largest body that is read as a whole, in bytes: some 100,000 instructions.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long such a body may take.
+/// How long a buffered request body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A browser's session. Only the page's routes have it.
+/// A browser's session, present only on web UI routes.
 #[derive(Debug, Clone)]
 pub(crate) struct SignedIn {
     pub(crate) token: Arc<AccessToken>,
@@ -47,9 +47,9 @@ pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) 
     let started = Instant::now();
     let mut response = served.await.into_response();
     desk.counters.record_request(response.status(), started.elapsed());
-    // without a valid token, the query may be a secret in the wrong place
+    // Omit the query for unauthenticated requests, because it may contain a misplaced secret.
     let path = uri.path_and_query().filter(|_| requester.token.is_some()).map_or(uri.path(), |path| path.as_str());
-    // the answer stands, and the failure is logged
+    // A failed write is logged and does not change the response.
     drop(desk.access_log.write_request(&requester, method.as_str(), path, response.status().as_u16()));
     response.headers_mut().extend(
         HeaderValue::try_from(requester.request).map(|id| (header::HeaderName::from_static("x-request-id"), id)),
@@ -81,7 +81,8 @@ async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> 
         let why = desk.engine.why_not_ready().unwrap_or_default();
         return Err(Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500)).into());
     }
-    // instructions ask for themselves, and their answers should not have to ask again
+    // Instructions refresh their own asset descriptions, and expiring the cache would make their responses fetch them
+    // again.
     if request.method().is_safe() || request.uri().path() != "/v1/settlements" {
         desk.engine.assets().expire();
     }

@@ -29,15 +29,17 @@ use crate::principal::Principal;
 use crate::problems::http_failure;
 
 const JSON_LINES: &str = "application/x-ndjson";
-/// Instructions of one request that are under way together: enough to fill the transactions of all strategies.
+/// The maximum number of in-flight instructions per request, which is enough to fill the transactions of all
+/// strategies.
 const IN_FLIGHT_MAX: usize = 4_096;
-/// Most instructions in an array, whose results are all kept until the last one.
+/// The maximum number of instructions in an array. Their results are buffered until all have finished.
 const ARRAY_MAX: usize = 100_000;
 /// Longest line, in bytes.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Results that wait for their reader, in bytes. Many HTTP clients read nothing before they have sent everything.
+/// The maximum size of the results buffered for a client, in bytes. Many HTTP clients read nothing until they have sent
+/// the whole request.
 const UNREAD_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Results that are written together at most.
+/// The maximum number of results written in one response chunk.
 const LINES_PER_CHUNK: usize = 256;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -125,7 +127,7 @@ pub(super) async fn settle(
     Ok(Json(answer.map_err(http_failure)?).into_response())
 }
 
-/// What a request does with its instructions.
+/// Whether a request settles its instructions or only checks them in a dry run.
 enum Handling {
     Settle(Arc<Desk>, Arc<Principal>),
     Check(DryRun),
@@ -166,13 +168,13 @@ async fn settle_array(handling: Handling, body: &Bytes) -> Result<Response, Http
         let message = format!("an array may contain at most {ARRAY_MAX} instructions: send JSON lines ({JSON_LINES})");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     };
-    // it may be meant for the other items, too
+    // Refuse the whole array, because the dry run may be intended for the other items too.
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
         return Err(problem.into());
     }
     let instructions = items.into_iter().map(|item| json_body(&item)).enumerate();
     let mut results = std::pin::pin!(results(handling, stream::iter(instructions)));
-    // kept as text, which takes less memory
+    // Buffer the results as JSON text, which takes less memory.
     let (mut text, mut is_transient) = (b"[".to_vec(), false);
     while let Some(result) = results.next().await {
         is_transient |= result.problem.as_ref().is_some_and(|problem| problem.is_transient());
@@ -190,7 +192,7 @@ async fn settle_lines(handling: Handling, body: Body) -> Response {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     let mut lines =
         FramedRead::new(reader, AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), LINE_BYTES_MAX));
-    // before the answer begins, because a client that has sent `Expect: 100-continue` waits for this read
+    // Read before the response starts, because a client that sent `Expect: 100-continue` waits for this read.
     let first = lines.next().await;
     let mut is_stopped = false;
     let instructions = stream::iter(first).chain(lines).enumerate().filter_map(move |(index, line)| {
@@ -245,7 +247,7 @@ fn as_lines(results: &[InstructionResult]) -> Bytes {
     text.into()
 }
 
-/// Begins instructions ahead, and waits only for the oldest.
+/// Starts instructions concurrently and yields their results in request order.
 fn results(
     mut handling: Handling,
     instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
@@ -254,7 +256,7 @@ fn results(
     let (begun, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
     drop(seams::tasks::spawn(async move {
         let mut instructions = std::pin::pin!(instructions);
-        // it ends with the request, or when the caller has left
+        // Stop when the request body ends or the client disconnects.
         while let (Ok(slot), Some((index, instruction))) = (begun.reserve().await, instructions.next().await) {
             let reference = instruction.as_ref().ok().and_then(|instruction| instruction.reference.clone());
             let pending = async { handling.begin(index, instruction?).await }.await;

@@ -1,4 +1,4 @@
-//! Instructions that the desk keeps until they can settle, the day's sums, and their settings.
+//! Handlers for queued instructions, their daily totals and their settings.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
-/// Most instructions in an array, whose results are all kept until the last one.
+/// The maximum number of instructions in an array. Their results are buffered until all have finished.
 const ARRAY_MAX: usize = 10_000;
 
 /// One or more instructions to queue.
@@ -104,7 +104,7 @@ pub(super) async fn keep_instruction(
     let too_many =
         || Problem::new(ProblemKind::MessageTooLarge, format!("an array may contain at most {ARRAY_MAX} instructions"));
     let items = json_items(&body, ARRAY_MAX)?.ok_or_else(too_many)?;
-    // it may be meant for the other items, too
+    // Refuse the whole array, because the dry run may be intended for the other items too.
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
         return Err(problem.into());
     }

@@ -1,4 +1,4 @@
-//! The saved mappings, by which files of trades are read.
+//! Handlers for saved mappings, which specify how trade files are read.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ pub(super) async fn remove_mapping(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Only an administrator may, because a mapping decides how the files of all tokens are read.
+/// Saves a mapping. The caller must be an administrator, because a mapping affects how every token's files are read.
 pub(crate) async fn save(desk: &Arc<Desk>, by: &Principal, mapping: SavedMapping) -> Result<SavedMapping, HttpFailure> {
     by.log_change("mapping", &mapping)?;
     desk.blocking(move |desk| desk.engine.files().mappings().save(&mapping).map_err(http_failure)).await

@@ -1,4 +1,4 @@
-//! Passes of parties that sign elsewhere, with which the desk reads a private ledger for them.
+//! Handlers for read credentials, which let the desk read a private ledger for parties that sign externally.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,7 +117,7 @@ pub(super) async fn add_pass(
     Ok(Json(KeptPassView { party, valid_until: time_text(valid_until) }))
 }
 
-/// Returns the name of its party, and when that party's passes end.
+/// Verifies and stores a read credential. Returns the party's name and the time at which its stored credentials expire.
 pub(crate) async fn keep(
     desk: &Arc<Desk>,
     by: &Principal,

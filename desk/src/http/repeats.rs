@@ -1,4 +1,4 @@
-//! `Idempotency-Key`: a repeat of a request gets the first answer.
+//! `Idempotency-Key` handling: a retried request receives the original response.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ pub(super) async fn replay(
     {
         return Ok(next.run(request).await);
     }
-    // with its rights, so that a later token of the same name never gets answers that it may not see
+    // Include the token's rights, so that a later token with the same name never receives responses that it may not
+    // see.
     let client = format!("{:?}", by.token);
     let (parts, body) = request.into_parts();
     let body = read_body(body).await?;
@@ -35,7 +36,7 @@ pub(super) async fn replay(
     let payload = [method.as_bytes(), path.as_bytes(), query.as_bytes(), &body];
     let used = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
     if let Some(earlier) = used.as_ref().and_then(KeyUse::earlier_response) {
-        // a restore may have undone what it says
+        // Catch up first, because a ledger restore may have invalidated the cached response.
         desk.engine.follower().until_current().await.map_err(outcome_unknown)?;
         return Ok(earlier);
     }

@@ -1,4 +1,4 @@
-//! What has failed, and what became of files.
+//! Handlers for failed instructions and the results of submitted files.
 
 use std::sync::Arc;
 
@@ -96,7 +96,7 @@ pub(super) async fn dismiss_failure(
     Ok(Json(dismiss(&desk, &by, &id).await?))
 }
 
-/// Its sender may, and whoever may act for its party.
+/// Dismisses a failure. The caller must have sent the instruction or be allowed to act for its party.
 pub(crate) async fn dismiss(desk: &Desk, by: &Principal, id: &str) -> Result<FailureView, Problem> {
     let permit = |failure: &FailureView| {
         let party = failure.instruction.party.as_deref().and_then(|name| desk.engine.names().party("party", name).ok());
@@ -198,7 +198,8 @@ pub(super) async fn get_file(
     }))
 }
 
-/// They take a read of each, so they are not on every page.
+/// Returns the current state of a queued file's instructions. This reads every instruction, so it is done only for the
+/// first page.
 pub(crate) async fn kept_of(
     desk: &Desk,
     sight: &Sight,
@@ -243,7 +244,7 @@ pub(super) async fn approve_file(
     let approved = day.approve_file(&*by, file, asked.digest.as_deref()).await?;
     let instructions = day.of_file(&sight, file).await?;
     if instructions.states.is_empty() {
-        // a file that has brought none is no error, but an unknown one is
+        // A file that queued no instructions is not an error, but an unknown file is.
         desk.results.file(&sight, file).await?;
     }
     Ok(Json(ApprovedFile { approved, instructions }))
@@ -275,7 +276,7 @@ pub(crate) async fn answer_file(desk: &Arc<Desk>, sight: &Sight, id: &str) -> Re
     Ok((headers, Body::from_stream(answer)).into_response())
 }
 
-/// `None` stands for any.
+/// Parses a failure state filter. Returns `None` for `any`.
 pub(crate) fn failure_state(name: Option<&str>) -> Result<Option<FailureState>, Problem> {
     let states = [FailureState::Open, FailureState::Resolved, FailureState::Dismissed];
     let name = name.unwrap_or(FailureState::Open.name());
@@ -301,7 +302,7 @@ fn moment(field: &str, text: Option<&str>) -> Result<Option<LogTime>, Problem> {
     text.map(|text| parsed_time(field, text)).transpose()
 }
 
-/// A text that is no id names nothing.
+/// Parses a numeric id, reporting a malformed id as not found.
 pub(crate) fn known_id(kind: &'static str, id: &str) -> Result<u64, Problem> {
     id.parse().map_err(|_no_number| Problem::not_found(kind, id))
 }

@@ -1,4 +1,4 @@
-//! Reads of settlements: by reference, in pages, and their receipts and proofs.
+//! Handlers that get and list settlements, and return their receipts and proofs.
 
 use axum::Json;
 use axum::extract::State;
@@ -216,7 +216,8 @@ pub(super) async fn get_proof(
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }
 
-/// The events of a settlement up to this one, oldest first. The journal lacks those of other desks' parties.
+/// Returns a settlement's events up to and including `last`, oldest first. The journal has no events for other desks'
+/// parties.
 async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
     let mut events = match desk.engine.reader().life_of(&Sight::ALL, ReaderPosition::of(last)).await {
         Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),

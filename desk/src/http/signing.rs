@@ -1,4 +1,4 @@
-//! `prepare` and `submit`, for keys that are kept elsewhere.
+//! The `prepare` and `submit` handlers, for parties that sign externally.
 
 use axum::Json;
 use axum::extract::State;
@@ -164,7 +164,8 @@ pub(super) async fn submit(
     Ok(Json(SubmittedView { transaction: body.id().to_string(), batch, settlements }))
 }
 
-/// Sends a body with its signatures, all in hexadecimal. Returns the body, its batch, and the settlements as it has left them.
+/// Submits a transaction body with its signatures, all in hexadecimal. Returns the body, its batch number and the
+/// resulting settlement records.
 pub(crate) async fn submit_signed(
     desk: &Desk,
     by: &Principal,

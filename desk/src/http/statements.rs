@@ -1,4 +1,4 @@
-//! Statements.
+//! The handler for a party's account statement.
 
 use axum::extract::State;
 use axum::response::Response;

@@ -83,7 +83,7 @@ pub(super) async fn add_token(
     Ok(Json(register_token(&desk, &by.0, new).await?))
 }
 
-/// Returns it with its secret.
+/// Validates and stores a new token, and returns the token with its secret.
 pub(crate) async fn register_token(
     desk: &Arc<Desk>,
     by: &Principal,
@@ -141,7 +141,7 @@ pub(super) async fn revoke_token(
     by.0.log_change("revocation", &name)?;
     let revoke = move |desk: &Desk| {
         desk.tokens.revoke(&name.to_ascii_lowercase())?;
-        // the token is revoked, and the failure is logged
+        // The token is already revoked, so a failure to end its sessions is only logged.
         drop(desk.sessions.end(&[], desk.engine.client().now()));
         Ok(())
     };

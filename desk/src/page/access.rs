@@ -1,4 +1,5 @@
-//! Who may read: a sign-in for a member, and the pass of a party that signs elsewhere.
+//! Screens that grant access: creating a token for a participant, and adding a read credential for a party that signs
+//! externally.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};

@@ -1,4 +1,4 @@
-//! One batch: its transactions, their dependency graph, and what provers say about it.
+//! The batch screen, which shows a batch's transactions, their dependency graph and the provers' attestations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use crate::batches::{self, ReadBatch};
 use crate::desk::Desk;
 use crate::races::{first_signer, winner_of};
 
-/// Transactions in the table.
+/// The maximum number of transactions listed in the table.
 const ROWS_MAX: usize = 100;
-/// Levels of the graph, and transactions in each, that are drawn. Those with conflicts come first.
+/// The maximum number of levels drawn in the dependency graph. Within a level, conflicting transactions come first.
 const LEVELS_MAX: usize = 40;
 const LEVEL_ROWS_MAX: usize = 16;
 /// Distances in the graph, in pixels.
@@ -34,7 +34,7 @@ const LEVEL_WIDTH: usize = 84;
 const ROW_HEIGHT: usize = 36;
 const RADIUS: usize = 14;
 
-/// Leads to the batch with the typed number, or to the newest.
+/// Redirects to the requested batch, or to the newest batch if no number is given.
 pub(super) async fn find(
     visit: Visit,
     QueryParameters(asked): QueryParameters<FormValues>,
@@ -55,7 +55,8 @@ fn batch_number(text: &str) -> Result<u64, Problem> {
     digits.parse().map_err(|_no_number| Problem::bad_request("number", "must be a whole number, 1 or greater"))
 }
 
-/// `content` keeps what never changes for all updates: the facts, and the graph with the table.
+/// Renders the batch screen. `content` caches the parts that never change between updates: the summary, and the graph
+/// with the table.
 async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 2]>>) -> Result<Screen, HttpFailure> {
     let (desk, newest) = (&visit.desk, visit.desk.engine.follower().reached());
     if !(1..=newest).contains(&batch_number) {
@@ -113,7 +114,7 @@ async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2
     desk.blocking(draw).await
 }
 
-/// What provers have signed about the batch, and whether all have spoken.
+/// Renders the batch's attestations. Also returns whether every prover has finished with the batch.
 async fn attested(desk: &Desk, sight: &Sight, batch: u64) -> Result<(Markup, bool), Problem> {
     let status = desk.engine.client().proof_status(client::Consistency::Local).await?;
     let provers: Vec<_> = status.provers.iter().map(|prover| prover.key).collect();
@@ -152,7 +153,7 @@ fn facts(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dep
     }
 }
 
-/// A column for each level: its transactions depend only on those to their left.
+/// Draws the dependency graph with one column per level. Transactions depend only on columns to their left.
 fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
     let mut has_conflict = vec![false; records.len()];
     for conflict in dependencies.conflicts() {

@@ -1,4 +1,4 @@
-//! The blotter: settlements as they come, newest first, and the positions beside them.
+//! The blotter screen, which lists settlements newest first, next to the parties' positions.
 
 use std::cmp::Reverse;
 
@@ -27,11 +27,11 @@ pub(super) const PARAMETERS: &[&str] = &["reference", "amount", "asset", "party"
 pub(super) const EXPORT_PARAMETERS: &[&str] = &["reference", "amount", "asset", "party", "status", "from", "to"];
 
 const ROWS: usize = 30;
-/// Reads of the journal for one screen. Each looks at 10,000 settlements at most.
+/// The maximum number of journal reads for one screen. Each read scans at most 10,000 settlements.
 const READS_MAX: usize = 10;
-/// Open proposals that stand above all else.
+/// The number of open proposals shown at the top of the blotter.
 const OPEN_ROWS: usize = 5;
-/// Gaps of the journal that are named below the list: the newest ones.
+/// The number of most recent journal gaps reported below the list.
 const GAPS_MAX: usize = 3;
 const STATUSES: [SettlementStatus; 6] = [
     SettlementStatus::Open,
@@ -46,7 +46,7 @@ pub(super) async fn show(
     visit: Visit,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    // the form stays, with what was typed
+    // On invalid input, show the form again with the user's values.
     if let Err(wrong) = filter(&visit, &asked).map_err(HttpFailure::from) {
         let body = html! { h1 { "Blotter" } section .card { (filters(&visit, &asked)) (problem(&wrong.0)) } };
         return Ok(visit.answer(StatusCode::BAD_REQUEST, &Screen::new("Blotter", body).under("/blotter")));
@@ -54,7 +54,7 @@ pub(super) async fn show(
     visit.show(move |visit| render(visit, asked.clone()).boxed()).await
 }
 
-/// Reads the conditions of the blotter's form.
+/// Parses the blotter's search form into a settlement filter.
 pub(super) fn filter(visit: &Visit, asked: &FormValues) -> Result<SettlementFilter, Problem> {
     let (desk, owned) = (&visit.desk, |name| asked.get(name).map(str::to_owned));
     let status = |name| {
@@ -117,7 +117,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
     Ok(Screen::new("Blotter", body).under("/blotter").live(!is_costly))
 }
 
-/// One screen of settlements, and whether finding them has cost too much to do it again and again.
+/// Finds one screen of settlements. Also returns whether the search is too expensive to repeat for automatic updates.
 async fn search(
     desk: &Desk,
     filter: SettlementFilter,
@@ -130,7 +130,7 @@ async fn search(
         page.records.extend(older.records);
         (page.next, reads) = (older.next, reads + 1);
     }
-    // a whole reference has an index, so it is on the first screen however old it is
+    // Exact references are indexed, so an exact match appears on the first screen however old it is.
     let whole = desk.engine.lookup().filter(&filter.sight, None, None, reference.map(str::to_owned));
     if let Some(whole) = whole.ok().and_then(|whole| whole.reference).filter(|_| after.is_none()) {
         let filter = SettlementFilter { reference: Some(whole), reference_part: None, ..filter };
@@ -204,7 +204,7 @@ async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Mark
     })
 }
 
-/// What the ledger remembers of a reference that the journal lacks.
+/// Renders the ledger's retained record of a reference that is missing from the journal.
 async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Result<Markup, Problem> {
     let (desk, party) = (&visit.desk, asked.get("party").map(str::to_owned));
     let record = match desk.engine.lookup().by_reference(&visit.sight(), asked.required("reference")?, party).await {

@@ -1,6 +1,7 @@
 //! The Ledger screen's sections for operators: recent batches, governors, validators, backups and health conditions.
 //!
-//! Party-scoped tokens see none of them. The last three name hosts and faults, so only administrators see those.
+//! Party-scoped tokens see none of these sections. Validators, backups and health conditions reveal hosts and faults,
+//! so only administrators see them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +60,7 @@ async fn recent_batches(client: &Client, newest: u64) -> Result<Markup, Problem>
         let heads = batches::from(client, first).await?.take((first..=newest).count()).map_ok(|batch| batch.head());
         heads.try_collect::<Vec<Head>>().await
     };
-    // the first head only supplies the size before the second
+    // Read one extra head, whose log size is needed to count the transactions of the first batch shown.
     let heads = match read(newest.saturating_sub(BATCHES_SHOWN).max(1)).await {
         Err(Problem { earliest_batch: Some(retained), .. }) => read(retained).await?,
         heads => heads?,

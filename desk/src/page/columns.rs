@@ -1,14 +1,14 @@
-//! How a file's columns were read, and the questions about them.
+//! Renders how a trade file's columns were interpreted, and the questions about ambiguous columns.
 
 use maud::{Markup, html};
 use trades::{ColumnMeaning, FileQuestion, TableReading};
 
 use super::parts::sentence;
 
-/// What a visitor can do about mappings.
+/// The saved mappings that a user can choose, and whether the user may save another.
 #[derive(Debug, Clone)]
 pub(super) struct MappingChoices {
-    /// The names of those that there are.
+    /// The names of the saved mappings.
     pub(super) saved: Vec<String>,
     pub(super) may_save: bool,
 }
@@ -29,7 +29,8 @@ pub(super) fn columns(reading: &TableReading) -> Markup {
     }
 }
 
-/// No answer is required, because a saved mapping or an answer of one's own may take its place.
+/// Renders a question about an ambiguous file. Choosing an option is not required, because a saved or manual mapping
+/// can be used instead.
 pub(super) fn question(number: usize, question: &FileQuestion) -> Markup {
     let name = if question.option == "columns" { format!("columns-{number}") } else { question.option.to_owned() };
     html! {

@@ -1,4 +1,5 @@
-//! The heat map of lost races: a row for each loser and what it wanted, a column for each winner, and what would have avoided it.
+//! The heat map of transaction conflicts. It has a row for each losing party and contended resource, a column for each
+//! winner, and a suggested remedy.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,11 +13,11 @@ use crate::races::{LostRace, RACES_MAX, RacePrize, SCAN_BATCHES};
 
 const ROWS_MAX: usize = 12;
 const COLUMNS_MAX: usize = 8;
-/// Shades of a cell.
+/// The number of colour intensities in the heat map.
 const SHADES: usize = 4;
-/// With so many losers for one position, taking turns is enough.
+/// The `serial` strategy is recommended for up to this many losing transactions per position.
 const RIVALS_FOR_SERIAL: usize = 2;
-/// So many fit into one transaction of `batching:50`.
+/// The number of competing payments that fit into one transaction with `batching:50`.
 const RIVALS_FOR_BATCHING: usize = 50;
 
 pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
@@ -61,7 +62,7 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
     }
 }
 
-/// The races by a key, the largest group first.
+/// Groups the conflicts by `key`, largest group first.
 fn most_frequent<'a, K: Ord>(
     races: impl IntoIterator<Item = &'a LostRace>,
     key: impl Fn(&LostRace) -> K,

@@ -1,4 +1,4 @@
-//! What the blotter finds, on all its pages, as CSV.
+//! Exports all results of a blotter search as CSV.
 
 use axum::response::Response;
 use client::with_decimals;
@@ -15,7 +15,8 @@ use crate::desk::Desk;
 use crate::moments::date_text;
 use crate::statements::attachment;
 
-/// The file is made in memory, of at most so many pages of the journal. Each page looks at 10,000 settlements at most.
+/// The maximum number of journal pages in an export, which is built in memory. Each page scans at most 10,000
+/// settlements.
 const PAGES_MAX: usize = 100;
 const PAGE_ROWS: usize = 1_000;
 const HEADINGS: [&str; 14] = [
@@ -63,7 +64,7 @@ pub(super) async fn download(
     Err(Problem::bad_request("from", why).into())
 }
 
-/// One row for a payment and for a swap of two legs. Other terms have a row for each leg.
+/// Writes one row for a payment or a two-leg swap, and one row per leg for other terms.
 fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record: &SettlementRecord) {
     let book = desk.engine.names().book();
     let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {

@@ -1,4 +1,4 @@
-//! What has failed: the search, and what the first screen shows of it.
+//! The search screen for failed instructions, and their summary on the Today screen.
 
 use axum::response::{Redirect, Response};
 use desk_engine::{FailureFilter, FailureState, FailureView, FileFilter, WrittenTerms};
@@ -17,7 +17,7 @@ use crate::moments::{period_end, period_start};
 use crate::tokens::TokenRight;
 
 const ROWS: usize = 30;
-/// Failures, and again files, on the first screen.
+/// The number of failures, and separately of files, listed on the Today screen.
 const ATTENTION_ROWS: usize = 5;
 
 pub(super) async fn show(

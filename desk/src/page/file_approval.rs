@@ -1,4 +1,4 @@
-//! The approval of a whole file: what it lets settle, in words, and the one button that does it.
+//! The screen for approving a whole file, which summarises the deliveries that approval would allow.
 
 use axum::response::{Redirect, Response};
 use futures::FutureExt;
@@ -13,7 +13,7 @@ use super::visit::Visit;
 use crate::http::results::known_id;
 use crate::tokens::TokenRight;
 
-/// Files that the first screen names.
+/// The maximum number of files awaiting approval that the Today screen lists.
 const LISTED_MAX: usize = 5;
 
 pub(super) async fn show(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
@@ -36,7 +36,7 @@ pub(super) fn path_of(id: impl std::fmt::Display) -> String {
     format!("/files/{id}/approve")
 }
 
-/// The files that wait, oldest first. `None` if there are none.
+/// Renders the files awaiting approval, oldest first, or returns `None` if there are none.
 pub(super) async fn waiting(visit: &Visit) -> Option<Markup> {
     let (files, mut rows) = (visit.desk.engine.day().files_awaiting_approval(&visit.sight()), Vec::new());
     for (id, count) in files.iter().take(LISTED_MAX) {
@@ -53,7 +53,7 @@ pub(super) async fn waiting(visit: &Visit) -> Option<Markup> {
     })
 }
 
-/// Its results may be gone, or not be the caller's to see.
+/// Returns the file's name, or a label with its id if its results were deleted or are not visible to the caller.
 async fn name_of(visit: &Visit, id: u64) -> String {
     let file = visit.desk.results.file(&visit.sight(), id).await;
     file.ok().and_then(|file| file.name).unwrap_or_else(|| format!("File {id}"))

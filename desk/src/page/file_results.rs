@@ -1,4 +1,4 @@
-//! The results of files, as the desk has stored them: the list, and the lines of one.
+//! Renders stored file results: the list of files, and the result of each line in a file.
 
 use desk_engine::{FileInstructions, FileState, FileSummary, KeptUnder, LineResult, PastProblem};
 use maud::{Markup, html};
@@ -144,7 +144,8 @@ fn instruction_path(kept: &KeptUnder) -> String {
     format!("/instruction?{}", serde_urlencoded::to_string(name).unwrap_or_default())
 }
 
-/// The class of a status. What needs somebody else is like an open proposal.
+/// Returns the CSS class of a line status. Statuses that wait for another party or user are styled like an open
+/// proposal.
 fn tone(status: &str) -> &str {
     match status {
         "settled" | "failed" => status,
@@ -154,17 +155,17 @@ fn tone(status: &str) -> &str {
     }
 }
 
-/// The number of a problem, with a link to what it means.
+/// Renders an error's code and name as a link to its documentation.
 pub(super) fn code(problem: &PastProblem) -> Markup {
     html! { a href={ "/v1/errors/" (problem.code) } { (problem.code) " " (problem.name) } }
 }
 
-/// A time in RFC 3339, to the second.
+/// Renders an RFC 3339 timestamp to the second.
 pub(super) fn stamp(time: &str) -> Markup {
     html! { time datetime=(time) { (time.get(.."2026-01-01T00:00:00".len()).unwrap_or(time).replace('T', " ")) } }
 }
 
-/// An amount such as `1000.50 USD`. What a sender has written otherwise stays as it is.
+/// Renders an amount such as `1000.50 USD`. Text in any other form is shown as the sender wrote it.
 pub(super) fn amount(text: &str) -> Markup {
     let is_number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match text.split_once(' ').filter(|(digits, _)| is_number(digits)) {

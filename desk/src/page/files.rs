@@ -1,4 +1,4 @@
-//! Files of trades: the drop, the questions, what was understood, and what became of each line.
+//! The screens for trade files: upload, questions about ambiguities, preview and per-line results.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::tokens::TokenRight;
 use crate::uploads::{NAME_CHARACTERS_MAX, PassEnd, SHOWN_LINES_MAX, UPLOADS_MAX, Upload, UploadPass};
 
 const LISTED_FILES: usize = 30;
-/// Rows of sums on a screen. Those that lack funds come first.
+/// The maximum number of totals shown on a screen. Totals with a shortfall come first.
 const SHOWN_SUMS_MAX: usize = 100;
 const EXAMPLE: &str = "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
 
@@ -108,13 +108,14 @@ pub(super) async fn show(
         return visit.show(move |visit| file_results::screen(visit, id.clone(), asked.clone()).boxed()).await;
     };
     let may_save = visit.by.token.may(TokenRight::Administer).is_ok();
-    // a file of mappings that cannot be read fails the check, and is named there
+    // Ignore an unreadable mappings file here, because the dry run fails and reports it.
     let saved = visit.desk.blocking(|desk| Ok(desk.engine.files().mappings().all().unwrap_or_default())).await?;
     let choices = MappingChoices { saved: saved.into_iter().map(|mapping| mapping.name).collect(), may_save };
     visit.show(move |_visit| ready(Ok(screen(&upload, &choices))).boxed()).await
 }
 
-/// Answers questions, checks again, settles or stops.
+/// Handles an upload's form, which applies the chosen options, repeats the dry run, settles the file or stops
+/// processing.
 pub(super) async fn decide(
     visit: Visit,
     PathParameter(id): PathParameter,
@@ -247,7 +248,7 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
         @if matches!(pass.end, Some(PassEnd::Answered { .. })) && pass.options.dry_run { (consequence(pass)) }
         @match &pass.end {
             None => .actions {
-                // not during a check, where the button that settles would take its place under the pointer
+                // Hide Stop during a dry run, because the Settle button could replace it just as the user clicks.
                 @if !pass.options.dry_run { button name="action" value="stop" { "Stop" } }
                 span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "Processing continues if you leave this page." } }
             },
@@ -279,7 +280,7 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
     }
 }
 
-/// What the button that settles will do.
+/// Explains what the Settle button will do.
 fn consequence(pass: &UploadPass) -> Markup {
     html! {
         p #consequence {
@@ -297,7 +298,7 @@ fn consequence(pass: &UploadPass) -> Markup {
     }
 }
 
-/// Checks the file again, for the other way of settling it.
+/// Renders the button that repeats the dry run with queueing toggled.
 fn other_way(pass: &UploadPass) -> Markup {
     html! {
         button #keep name="keep" value=(!pass.options.keep) formnovalidate {

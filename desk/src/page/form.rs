@@ -1,4 +1,4 @@
-//! Forms: what a person has typed, and fields that show it again with what is wrong.
+//! Parses submitted form values, and renders fields with their values and validation errors.
 
 use std::collections::BTreeMap;
 
@@ -35,17 +35,17 @@ impl FormValues {
             .map_err(|fault| unreadable(fault.to_string()))
     }
 
-    /// Without spaces at its ends; `None` if it is empty.
+    /// Returns a field's trimmed value, or `None` if it is missing or empty.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
     }
 
-    /// The names and values of those that are not empty.
+    /// Returns the names and values of the non-empty fields.
     pub(super) fn given(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.keys().filter_map(|name| Some((name.as_str(), self.get(name)?)))
     }
 
-    /// Whether it was sent, perhaps empty.
+    /// Returns whether the field was submitted, even if empty.
     pub(super) fn has(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
@@ -55,7 +55,7 @@ impl FormValues {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// A number with the asset of another field, unless it names one itself.
+    /// Joins a number field and an asset field into an amount, unless the number field already includes an asset.
     pub(super) fn amount_text(&self, number: &str, asset: &str) -> Option<String> {
         let number = self.get(number)?;
         let asset = self.get(asset).filter(|_| !number.contains(char::is_alphabetic));
@@ -72,7 +72,7 @@ impl FormValues {
         Self(values)
     }
 
-    /// With the empty fields too.
+    /// Encodes all fields, including empty fields, as a query string.
     pub(super) fn whole_query(&self) -> String {
         serde_urlencoded::to_string(&self.0).unwrap_or_default()
     }
@@ -83,7 +83,7 @@ impl FormValues {
     }
 }
 
-/// A form as it is shown: empty, or as it was sent, with its failure.
+/// A form to render, with any submitted values and the error that they caused.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FilledForm {
     pub(super) values: FormValues,
@@ -99,18 +99,18 @@ impl FilledForm {
         self.failure.as_ref().and_then(|failure| StatusCode::from_u16(failure.0.status).ok()).unwrap_or(StatusCode::OK)
     }
 
-    /// The failure, unless one of these fields shows it.
+    /// Renders the form's error, unless it is already shown next to one of `fields`.
     pub(super) fn failure_besides(&self, fields: &[&str]) -> Markup {
         let is_shown = fields.iter().any(|field| self.error_of(field).is_some());
         html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem(&failure.0)) } }
     }
 
-    /// A labelled text field. `list` names its suggestions.
+    /// Renders a labelled text field. `list` is the id of its `datalist` of suggestions.
     pub(super) fn field(&self, name: &str, label: &str, hint: &str, list: Option<&str>) -> Markup {
         self.labelled(name, label, hint, &self.input(name, name, list))
     }
 
-    /// A number and an asset, as `NAME` and `NAME_asset`.
+    /// Renders inputs for a number and an asset, named `NAME` and `NAME_asset`.
     pub(super) fn amount(&self, name: &str, label: &str) -> Markup {
         let (asset, is_invalid) = (format!("{name}_asset"), self.error_of(name).is_some());
         let inputs = html! {
@@ -141,7 +141,7 @@ impl FilledForm {
         self.labelled(name, label, hint, &area)
     }
 
-    /// A choice among values, each with its text.
+    /// Renders a drop-down list from `(value, label)` pairs.
     pub(super) fn choice(&self, name: &str, label: &str, options: &[(String, String)]) -> Markup {
         let select = html! {
             select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
@@ -187,7 +187,7 @@ impl FilledForm {
     }
 }
 
-/// The lists `parties` and `assets`.
+/// Renders the `parties` and `assets` datalists for autocompletion.
 pub(super) fn suggestions(desk: &Desk, sight: &desk_engine::Sight) -> Markup {
     let book = desk.engine.names().book();
     html! {

@@ -1,4 +1,4 @@
-//! What surrounds every screen, and the screen of a problem.
+//! The layout shared by all screens, and the error screen.
 
 use maud::{DOCTYPE, Markup, html};
 use rest::HttpFailure;
@@ -7,7 +7,8 @@ use super::parts::problem;
 use crate::desk::Desk;
 use crate::tokens::{AccessToken, TokenRight};
 
-/// More banners would hide the page. `GET /v1/parties` has all warnings.
+/// The maximum number of signing policy banners, since more would hide the content. `GET /v1/parties` returns all
+/// warnings.
 const POLICY_WARNINGS_MAX: usize = 5;
 
 const SECTIONS: [(&str, &str); 7] = [
@@ -23,10 +24,10 @@ const SECTIONS: [(&str, &str); 7] = [
 #[derive(Debug)]
 pub(super) struct Screen {
     title: String,
-    /// The path of its section in the navigation.
+    /// The path of the navigation section that the screen belongs to.
     section: &'static str,
     body: Markup,
-    /// Whether it may still change.
+    /// Whether the screen can still change, so that the browser should subscribe to updates.
     pub(super) is_live: bool,
 }
 
@@ -103,7 +104,7 @@ fn silent_nodes(nodes: &[u64]) -> Markup {
     }
 }
 
-/// The part that updates replace.
+/// Renders the `<main>` element, which is the part of a screen that updates replace.
 pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
     html! {
         main #main data-updates[screen.is_live] {

@@ -31,7 +31,7 @@ pub(super) async fn show(
     Ok(answer(&visit, &FilledForm { values, failure: None }))
 }
 
-/// Made with the form, so that sending it twice settles once.
+/// Generates a random reference. It is created with the form, so that submitting the form twice settles only once.
 pub(super) fn new_reference(visit: &Visit) -> String {
     format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24)
 }
@@ -45,12 +45,12 @@ pub(super) async fn review(visit: Visit, values: FormValues) -> Response {
     reviewed.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
 }
 
-/// Says what the instruction would do, with a button that sends it to the route `action`.
+/// Shows a preview of the instruction, with a confirmation button that posts to the route `action`.
 pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: &str) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let instruction = instruction(values)?;
     if is_signed_elsewhere(visit, &instruction)? {
-        // the screen for signing is the review
+        // The signing screen also serves as the review.
         return carry_out(visit, values).await;
     }
     let (button, consequence) = match instruction.action {
@@ -92,7 +92,8 @@ fn is_signed_elsewhere(visit: &Visit, instruction: &Instruction) -> Result<bool,
     Ok(!names.is_own(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
 }
 
-/// Redirects to the settlement, or to its signing if the desk does not hold the key.
+/// Executes the instruction and redirects to its settlement, or shows the signing screen if the desk does not hold the
+/// key.
 pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let (desk, instruction) = (&visit.desk, instruction(values)?);
@@ -105,7 +106,7 @@ pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Resp
         Some(place) => !desk.engine.journal().history_of(place).await.is_ok_and(|events| events.is_empty()),
         None => true,
     };
-    // a repeat of what only the ledger remembers has no screen of its own
+    // A repeated settlement that is not in the journal has no screen, so redirect to a blotter search.
     let search = FormValues::default().with("party", values.required("party")?);
     let search = search.with("reference", values.get("reference").unwrap_or_default());
     let path = if is_in_journal {
@@ -120,7 +121,7 @@ pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
     let mut fields = Map::new();
     values.required("party")?;
     for name in FIELDS.into_iter().chain(["action", "terms"]) {
-        // one form proposes and swaps, and a swap is never open
+        // Proposals and swaps share a form, but only proposals expire.
         let is_unused = name == "expires_in" && values.get("action") == Some("swap");
         let Some(value) = values.get(name).filter(|_| !is_unused) else { continue };
         let value =
@@ -130,7 +131,7 @@ pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
     serde_json::from_value(Value::Object(fields)).map_err(|fault| Problem::bad_request("action", fault.to_string()))
 }
 
-/// The names of the parties that the visitor may act for, each with its text.
+/// Returns the name and label of each party that the user may act for.
 pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
     let permitted = visit.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
         visit.by.token.may_act_for(party).is_ok() && !visit.desk.engine.names().is_key_missing(party)
@@ -142,7 +143,7 @@ pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
     named.collect()
 }
 
-/// Leads to the form that settles at once, and to the one that keeps.
+/// Renders the switch between the immediate and queued settlement forms.
 pub(super) fn when_choice(keeps: bool) -> Markup {
     html! {
         nav .switch aria-label="Settlement mode" {
@@ -152,7 +153,7 @@ pub(super) fn when_choice(keeps: bool) -> Markup {
     }
 }
 
-/// After a refusal for lack of funds or of an approval: the same as an instruction to keep.
+/// Returns a link that queues the same instruction, if it was refused for insufficient funds or a missing approval.
 fn keep_instead(form: &FilledForm) -> Option<String> {
     let failure = &form.failure.as_ref()?.0;
     let action = match form.values.get("action")? {

@@ -1,4 +1,4 @@
-//! The form for an instruction that the desk keeps until it can settle.
+//! The form for queueing an instruction.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(super) const FIELDS: &[&str] = &[
     "priority",
     "hold",
 ];
-/// Each with its name, and what it is.
+/// The actions that can be queued, each with its tab label and description.
 const ACTIONS: [(KeptAction, &str, &str); 4] = [
     (
         KeptAction::Trade,
@@ -122,7 +122,7 @@ fn request(values: &FormValues) -> Result<KeptRequest, Problem> {
     })
 }
 
-/// The form's values for the same terms, without reference and dates.
+/// Returns form values that copy an instruction's terms, without its reference and dates.
 pub(super) fn values_like(view: &KeptView) -> FormValues {
     let mut values = FormValues::default().with("action", view.action.name()).with("party", &view.party);
     for (name, text) in [("deliver", Some(&view.deliver)), ("receive", view.receive.as_ref())] {
@@ -134,7 +134,7 @@ pub(super) fn values_like(view: &KeptView) -> FormValues {
     values.with("counterparty", &view.counterparty).with("priority", &view.priority.to_string())
 }
 
-/// The parties that the visitor may act for, and that the desk can sign for later.
+/// Returns the parties that the user may act for and whose keys the desk holds.
 pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
     let names = visit.desk.engine.names();
     let parties = names.followed_by_name().into_iter();
@@ -151,7 +151,7 @@ pub(super) fn priorities() -> Vec<(String, String)> {
     (1..=9).map(|priority| (format!("{priority}"), text(priority))).collect()
 }
 
-/// The optional fields that say when it settles, and what it matches.
+/// Renders the optional fields for an instruction's settlement dates and trade matching.
 pub(super) fn timing_fields(visit: &Visit, form: &FilledForm, is_trade: bool) -> Markup {
     html! {
         (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", visit.desk.engine.day().time_zone())))

@@ -1,6 +1,6 @@
-//! One kept instruction: its state, why, who did what, and what can be done about it.
+//! The screen for one queued instruction: its state, the reason for that state, its history and the available actions.
 //!
-//! Its reference is a parameter, because a browser would take `..` in a path for the folder above.
+//! The reference is passed as a query parameter, because a browser would treat `..` in a path as the parent directory.
 
 use axum::response::Response;
 use desk_engine::{KeptChange, KeptName, KeptState, KeptStep, KeptView};
@@ -48,7 +48,7 @@ pub(super) fn name(values: &FormValues) -> Result<KeptName, Problem> {
     })
 }
 
-/// The fields that name it.
+/// Returns the form fields that identify an instruction: its party and reference.
 pub(super) fn naming(view: &KeptView) -> FormValues {
     FormValues::default().with("party", &view.party).with("reference", &view.reference)
 }
@@ -110,7 +110,7 @@ fn facts(view: &KeptView) -> Markup {
     }
 }
 
-/// An amendment is recorded with its fields in JSON.
+/// Describes one step of an instruction's history, expanding the JSON fields of an amendment.
 fn deed(step: &KeptStep) -> Markup {
     let fields = |json| serde_json::from_str::<serde_json::Map<_, _>>(json).ok();
     let Some((deed, fields)) = step.what.split_once(": ").and_then(|(deed, json)| Some((deed, fields(json)?))) else {
@@ -144,7 +144,7 @@ pub(super) fn badge(state: KeptState) -> Markup {
     html! { span class={ "badge " (state.name()) } { (state.words()) } }
 }
 
-/// A name at its beginning keeps its letter case.
+/// Renders the reason for an instruction's state as a sentence, without capitalising a leading name.
 pub(super) fn reason(view: &KeptView) -> Markup {
     let is_plain = ["it ", "its ", "a ", "the "].iter().any(|word| view.reason.starts_with(word));
     with_amounts(&if is_plain { sentence(&view.reason) } else { format!("{}.", view.reason.trim_end_matches('.')) })
@@ -173,7 +173,7 @@ pub(super) fn near_matches(view: &KeptView, most: usize) -> Markup {
     }
 }
 
-/// What ends a state.
+/// Returns the buttons that can move an instruction out of the given state.
 pub(super) const fn remedies(state: KeptState) -> &'static [KeptButton] {
     match state {
         KeptState::AwaitingApproval => &[Approve, Cancel],
@@ -184,7 +184,7 @@ pub(super) const fn remedies(state: KeptState) -> &'static [KeptButton] {
     }
 }
 
-/// Those of the buttons that would change something for this visitor. None of them does so at once.
+/// Renders only the buttons that would have an effect for this user. Each leads to a form or confirmation screen.
 pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButton]) -> Markup {
     let named = |text: &str| format!("{text} {}", client::visible_text(&view.reference));
     let link = |path: &str, values: FormValues, text: &str| {
@@ -228,7 +228,7 @@ pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButto
     }
 }
 
-/// `None` if it would be refused.
+/// Returns whether a change would have any effect, or `None` if it would be refused.
 async fn would_change(visit: &Visit, view: &KeptView, change: &KeptChange) -> Option<bool> {
     let name =
         KeptName { reference: view.reference.clone(), party: Some(view.party.clone()), version: Some(view.version) };

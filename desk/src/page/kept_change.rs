@@ -1,4 +1,4 @@
-//! Holds, releases, approvals, amendments and cancellations: the form, the review, and the change.
+//! The forms, review screens and handlers that hold, release, approve, amend and cancel queued instructions.
 
 use std::sync::Arc;
 
@@ -35,7 +35,8 @@ pub(super) const FIELDS: &[&str] = &[
     "priority",
 ];
 
-/// The parameters replace the present values, so that a review can lead back.
+/// Shows the amendment form. Query parameters override the current values, so that going back from the review preserves
+/// edits.
 pub(super) async fn show_amendment(
     visit: Visit,
     QueryParameters(asked): QueryParameters<FormValues>,
@@ -48,7 +49,7 @@ pub(super) async fn show_amendment(
 
 pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
     let view = find(&visit, &values).await?;
-    // the button counts only for what this screen has said
+    // Pin the version, so that the confirmation applies only to the instruction as shown.
     let values = if values.has("version") { values } else { values.with("version", &view.version.to_string()) };
     let asked = with_screen_timeout(ask(&visit, &view, &values)).await;
     Ok(asked.unwrap_or_else(|failure| refuse(&visit, &view, FilledForm::failed(values, failure))))
@@ -86,7 +87,7 @@ fn amendable(view: &KeptView) -> [(&'static str, String); 8] {
     ]
 }
 
-/// The fields that the form has changed, each with its value before and after. An empty one is removed.
+/// Returns the changed fields, each with its old and new value. An empty new value removes the field.
 fn differences(view: &KeptView, values: &FormValues) -> Vec<(&'static str, String, String)> {
     let sent = amendable(view).into_iter().filter(|(name, _)| values.has(name));
     let both = sent.map(|(name, before)| (name, before, values.get(name).unwrap_or_default().to_owned()));

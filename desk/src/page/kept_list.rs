@@ -1,4 +1,4 @@
-//! Lists of kept instructions: the search, and those that need a person.
+//! Lists of queued instructions: search results, and exceptions that need attention.
 
 use axum::response::Response;
 use desk_engine::{KeptPage, KeptSearch, KeptState, KeptView};
@@ -28,11 +28,11 @@ pub(super) async fn show(
 
 async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
     let found = match find(&visit, &asked).await {
-        // the form stays, with what was typed
+        // On invalid input, show the form again with the user's values.
         Err(wrong) if wrong.kind == proto::ProblemKind::BadRequest => Err(HttpFailure::from(wrong)),
         found => Ok(found?),
     };
-    // a search that ends before its screen is full has read all that it may
+    // A partial screen with more results to come means that the search reached its scan limit.
     let is_cheap = found.as_ref().is_ok_and(|page| page.next.is_none() || page.instructions.len() == ROWS);
     let body = html! {
         .heading {
@@ -127,7 +127,7 @@ fn is_plainly_settled(view: &KeptView) -> bool {
     view.exception.is_none() && view.settlement.as_ref().is_some_and(|settlement| !settlement.netted)
 }
 
-/// Each with its reason, and with what the visitor can do about it.
+/// Renders the instructions that need attention, each with its reason and available actions.
 pub(super) async fn exceptions(visit: &Visit, views: &[KeptView]) -> Markup {
     html! {
         ul .exceptions {

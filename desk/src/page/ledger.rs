@@ -1,4 +1,4 @@
-//! The ledger as a whole: its nodes, rate and latency, how far the provers are, and lost races.
+//! The Ledger screen, which shows nodes, throughput, latency, prover progress and transaction conflicts.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::visit::{Visit, with_part_timeout};
 
 /// The seconds over which the present rate is averaged.
 const PRESENT_SECONDS: u8 = 5;
-/// The height of a chart in its own units.
+/// The height of a chart, in SVG user units.
 const CHART_HEIGHT: u64 = 100;
 
 pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
@@ -50,7 +50,7 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
             }
         }
         #pulse .tiles.several data-live {
-            // the desk counts those of all its parties
+            // The settlement count covers all of the desk's parties, so hide it from party-scoped tokens.
             @if !sight.is_confined() { section #settled .card { (settlements(&seconds, desk.engine.pulse().settlements())) } }
             section .card { (rate(&seconds, desk.engine.pulse().size().get(), !sight.is_confined())) }
             section .card { (latency(&seconds)) }
@@ -185,7 +185,7 @@ fn milliseconds(time: Duration) -> Markup {
     number(format!("{:.*}", usize::from(time.as_millis() < 100), time.as_secs_f64() * 1_000.0))
 }
 
-/// A bar for each second. All series have one scale.
+/// Draws a bar chart with one bar per second. All series share a scale.
 fn chart(series: &[(&str, &[u64])], label: &str) -> Markup {
     let peak = series.iter().flat_map(|(_, values)| values.iter().copied()).max().unwrap_or_default().max(1);
     let bars = |values: &[u64]| {

@@ -1,4 +1,4 @@
-//! A settlement's life as a picture: for each of its transactions the positions that went in, the event, and those that came out.
+//! Draws a settlement's timeline, with the inputs, event and outputs of each of its transactions.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::parts::{amount_markup, counted, party_markup, short, time};
 use super::proof::CheckedProofs;
 use crate::desk::Desk;
 
-/// Positions on one side of a transaction.
+/// The maximum number of inputs, and separately of outputs, shown for a transaction.
 const POSITIONS_MAX: usize = 6;
 
 pub(super) async fn life(
@@ -62,7 +62,7 @@ pub(super) fn settlements_in(body: &Body) -> usize {
     ledger::SettlementEvent::of(body.id(), ledger::Sequence::default(), body).len()
 }
 
-/// What the transaction consumed and created for the settlement's parties and assets.
+/// Renders a transaction's inputs and outputs that involve the settlement's parties and assets.
 async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> Result<[Vec<Markup>; 2], Problem> {
     let note = |text: &str| vec![html! { li .note { (text) } }];
     let movements = match body.map(|body| &body.intent) {
@@ -93,7 +93,7 @@ async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> R
     Ok([inputs.unwrap_or_else(|| note(nothing_in)), outputs.unwrap_or_else(|| note("nothing"))])
 }
 
-/// A settlement's part of a shared transaction, whose positions add up all of its settlements.
+/// Derives one settlement's inputs and outputs within a transaction whose positions combine several settlements.
 fn own_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract]) -> [Vec<Contract>; 2] {
     let allocations = |contracts: &[Contract]| -> Vec<Allocation> {
         let locked =
@@ -126,7 +126,8 @@ fn own_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract
     }
 }
 
-/// Positions of one owner in one asset are added up, because strategies spread a holding over many.
+/// Renders a list of inputs or outputs, summed by owner and asset because strategies spread a balance over many
+/// positions.
 async fn side(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Markup>>, Problem> {
     let mut sums = BTreeMap::<_, (Total, usize)>::new();
     for (contract, (asset, quantity)) in
@@ -155,7 +156,7 @@ async fn side(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Marku
     Ok(Some(shown).filter(|shown| !shown.is_empty()))
 }
 
-/// Curves between the middles of `count` rows of equal height and the middle of the event.
+/// Draws the curves that connect `count` rows of equal height to the event's box.
 fn fan(count: usize, is_inward: bool) -> Markup {
     html! {
         svg .fan viewBox={ "0 0 10 " (2 * count) } preserveAspectRatio="none" aria-hidden="true" {

@@ -1,4 +1,4 @@
-//! Parties and assets: who is known, where the keys are, and forms to add more.
+//! The Parties screen, which lists the known parties, their key locations and the assets, with forms to add more.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use client::AddressBook;
@@ -21,9 +21,9 @@ use crate::http::parties::{NewParty, register_party};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
-/// Rows of each table.
+/// The maximum number of rows in the parties table and in the assets table.
 const ROWS_MAX: usize = 500;
-/// Party, symbol, name, decimals and first issue.
+/// The example assets, each as issuer, symbol, name, decimals and initial supply.
 const EXAMPLE: [(&str, &str, &str, u8, &str); 2] =
     [("alice", "USD", "US dollar", 2, "100000000.00"), ("bob", "BOND", "4 % bond 2031", 0, "1000000")];
 
@@ -40,7 +40,7 @@ pub(super) async fn refuse_token(visit: Visit, token: FilledForm) -> Result<Resp
     Ok(visit.answer(token.status(), &render(visit.clone(), PartyForms { token, ..PartyForms::default() }).await?))
 }
 
-/// The parameters fill the form to which a review has led back.
+/// Shows the Parties screen. Query parameters refill a form when the user goes back from its review.
 pub(super) async fn show(
     visit: Visit,
     QueryParameters(values): QueryParameters<FormValues>,
@@ -190,7 +190,8 @@ async fn try_add_asset(visit: &Visit, values: &FormValues) -> Result<Response, H
     Ok(Redirect::to("/parties").into_response())
 }
 
-/// Only on a ledger for development, because nothing on a ledger can be taken back.
+/// Returns whether to offer the example data. It is offered only on a development ledger, because ledger changes are
+/// permanent.
 pub(super) async fn offers_example(visit: &Visit) -> bool {
     let may = visit.may(TokenRight::Administer) && visit.may(TokenRight::Settle);
     may && with_part_timeout(visit.desk.engine.client().cluster()).await.is_ok_and(|cluster| cluster.name == "dev")

@@ -1,4 +1,4 @@
-//! Small pieces that several screens show.
+//! HTML components shared by several screens.
 
 use std::fmt::Display;
 
@@ -11,10 +11,11 @@ use rest::ProblemDetails;
 
 use crate::desk::Desk;
 
-/// Characters of an identifier that tell it from others at a glance.
+/// The number of leading characters shown for an abbreviated identifier.
 const SHORT_ID_CHARACTERS: usize = 10;
 
-/// A number in groups of three digits. The gaps are style, so that it can be copied into a form.
+/// Renders a number in groups of three digits. The spacing is done in CSS, so that the number can be pasted into a
+/// form.
 pub(super) fn number(number: impl Display) -> Markup {
     let text = number.to_string();
     let (sign, text) = text.split_at(usize::from(text.starts_with('-')));
@@ -28,13 +29,13 @@ pub(super) fn number(number: impl Display) -> Markup {
     }
 }
 
-/// Such as `1 batch` and `2 batches`.
+/// Renders a count with the singular or plural noun, such as `1 batch` or `2 batches`.
 pub(super) fn counted(count: impl Display, one: &str, many: &str) -> Markup {
     let count = count.to_string();
     html! { (number(&count)) " " (if count == "1" { one } else { many }) }
 }
 
-/// The beginning of an identifier, and all of it under the pointer.
+/// Renders an abbreviated identifier, with the full value as a tooltip.
 pub(super) fn short(identifier: impl Display) -> Markup {
     let text = identifier.to_string();
     html! { code title=(text) { (text.get(..SHORT_ID_CHARACTERS).unwrap_or(&text)) "…" } }
@@ -47,7 +48,8 @@ pub(super) fn time(time: LogTime, now: LogTime) -> Markup {
     html! { time datetime=(text) title=(text) { @if !now.starts_with(date) { (date) " " } (clock.get(..8).unwrap_or(clock)) } }
 }
 
-/// Text that others have written. It hides nothing, and cannot turn its neighbours round.
+/// Renders untrusted text with invisible characters revealed, isolated so that it cannot change the direction of
+/// surrounding text.
 pub(super) fn written(text: &str) -> Markup {
     html! { bdi { (visible_text(text)) } }
 }
@@ -56,7 +58,7 @@ pub(super) fn status(status: SettlementStatus) -> Markup {
     html! { span class={ "badge " (status.name()) } { (status.name()) } }
 }
 
-/// Begins with a capital and ends with a full stop.
+/// Formats text as a sentence, with an initial capital and a final full stop.
 pub(super) fn sentence(text: &str) -> String {
     let text = text.lines().map(visible_text).collect::<Vec<_>>().join(" ");
     let mut characters = text.trim_end_matches('.').chars();
@@ -64,7 +66,7 @@ pub(super) fn sentence(text: &str) -> String {
 }
 
 pub(super) fn problem(problem: &ProblemDetails) -> Markup {
-    // a sentence that quotes a call or an option is for programmers
+    // Omit sentences that quote an API call or option, because they are meant for programmers.
     let advice: String = problem.advice.split_inclusive(". ").filter(|sentence| !sentence.contains('`')).collect();
     html! {
         .problem role="alert" {
@@ -74,7 +76,7 @@ pub(super) fn problem(problem: &ProblemDetails) -> Markup {
     }
 }
 
-/// Stands in for a part that cannot be shown.
+/// Renders a placeholder that explains why part of a screen is unavailable.
 pub(super) fn missing(why: &Problem) -> Markup {
     html! { p .empty { (sentence(&why.message)) } }
 }
@@ -100,7 +102,8 @@ pub(super) fn party_markup(desk: &Desk, party: &Party) -> Markup {
     }
 }
 
-/// A symbol alone stands only for the asset that the address book names, because anybody can issue a `USD`.
+/// Renders an asset's symbol. Adds the issuer unless the address book maps the symbol to this asset, because anyone can
+/// issue a `USD`.
 pub(super) fn asset_markup(desk: &Desk, asset: &AssetType) -> Markup {
     let is_named = !desk.engine.names().book().asset_text(asset).contains('@');
     html! { span .asset { (asset.symbol) @if !is_named { "@" (party_markup(desk, &asset.issuer)) } } }
@@ -116,7 +119,7 @@ pub(super) fn amount_markup(
     html! { span .amount { (number(amount)) " " (asset_markup(desk, asset)) } }
 }
 
-/// The first `most` legs, one a line.
+/// Renders up to `legs_max` legs, one per line.
 pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], most: usize) -> Markup {
     let shown = legs.iter().take(most).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
     html! {

@@ -1,4 +1,4 @@
-//! What the desk's parties hold: free, and locked until when.
+//! Renders the free and locked balances of the desk's parties, with the expiry of each lock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::parts::{amount_markup, counted, missing, party_markup, time};
 use super::visit::with_part_timeout;
 use crate::desk::Desk;
 
-/// Parties that are shown unless one is chosen.
+/// The maximum number of parties shown when no party is selected.
 const PARTIES_MAX: usize = 6;
 const ASSETS_MAX: usize = 20;
 

@@ -1,4 +1,5 @@
-//! A settlement's receipts and attestations: checked by the desk for the screen, and as one file to check elsewhere.
+//! Verifies a settlement's receipts and attestations for display, and serves them as a proof file for offline
+//! verification.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ enum KeySource {
 struct CheckedTransaction {
     proof: TransactionProof,
     proved: Result<ProvedTransaction, InvalidProof>,
-    /// How many nodes count for its head.
+    /// The number of trusted node keys that may sign the receipt's head.
     nodes: usize,
     provers: TrustedProvers,
 }
@@ -82,7 +83,7 @@ impl KeySource {
         Ok(CheckedTransaction { proved, proof, nodes: nodes.keys.len(), provers })
     }
 
-    /// The flag that names a trust file.
+    /// Returns the `--trust` flag for the suggested `seriatim verify` command.
     fn flags(&self) -> String {
         match self {
             Self::Trusted(file) => {
@@ -128,14 +129,14 @@ impl CheckedProofs {
         proved.find(|proved| proved.transaction.id() == *id).map(|proved| &proved.transaction.transaction().body)
     }
 
-    /// Whether enough nodes and enough provers vouch for every transaction.
+    /// Returns whether every transaction has enough node signatures and prover attestations.
     pub(super) fn are_complete(&self) -> bool {
         self.transactions
             .iter()
             .all(|it| it.proved.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
     }
 
-    /// How many other settlements its transactions have, and how many of those name a party that this one does not.
+    /// Counts the other settlements that the proof's transactions disclose, and how many of them involve third parties.
     fn disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
         let proved =
             self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok().zip(Some(&checked.proof)));
@@ -156,14 +157,15 @@ impl CheckedProofs {
     fn command(&self, record: &SettlementRecord) -> String {
         let is_in_proof = |kind: &EventKind| self.missed.iter().all(|missed| missed.event != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
-        // the command takes the plain form too, and what is copied from the page should hide nothing
+        // The command also accepts the normalised reference, and text copied from the web UI should have no invisible
+        // characters.
         let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
         let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
         format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.flags())
     }
 }
 
-/// Whether the proofs may be at hand later.
+/// Returns whether a failure to fetch the proofs may go away on a retry.
 pub(super) fn is_temporary(why: &Problem) -> bool {
     !matches!(why.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound | ProblemKind::Unsupported)
 }
@@ -212,7 +214,8 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
     }
 }
 
-/// A proof that the desk has kept may be older than the keys that the ledger names.
+/// Returns whether a proof has too few recognised signatures, which can happen if a stored proof predates the ledger's
+/// current keys.
 const fn has_other_signers(invalid: &InvalidProof) -> bool {
     matches!(invalid, InvalidProof::Receipt(ReceiptFault::TooFewSignatures { .. }))
 }

@@ -1,4 +1,5 @@
-//! The screen between a form and its effect. It says in words what will happen, and only its button does it.
+//! The confirmation screen, which describes what a submitted form will do. Nothing takes effect until the user
+//! confirms.
 //!
 //! A form is sent to `PATH/review`, which changes nothing. The review sends the same fields on to `PATH`.
 
@@ -14,20 +15,21 @@ use super::visit::Visit;
 
 #[derive(Debug)]
 pub(super) struct Review<'a> {
-    /// What will happen.
+    /// A description of the action to confirm.
     pub(super) words: Markup,
-    /// Whether and how it can be undone.
+    /// Tells the user whether and how the action can be undone.
     pub(super) consequence: &'a str,
     pub(super) button: &'a str,
-    /// The route that does it.
+    /// The route that performs the action on confirmation.
     pub(super) action: &'a str,
-    /// The address of the form.
+    /// The URL of the original form, for the "Go back" link.
     pub(super) back: &'a str,
     pub(super) section: &'static str,
 }
 
 impl Review<'_> {
-    /// No field takes text and the button has no focus, so a second Enter does nothing.
+    /// Renders the review screen. It has no text field and the button is not focused, so pressing Enter twice does not
+    /// confirm.
     pub(super) fn answer(&self, visit: &Visit, values: &FormValues) -> Response {
         let body = html! {
             form #review .card.narrow method="post" action=(self.action) {
@@ -44,11 +46,11 @@ impl Review<'_> {
     }
 }
 
-/// A sentence of the engine, with its amounts in groups of digits: a zero too many has to stand out.
+/// Renders a sentence from the engine with its amounts in groups of digits, so that an extra zero stands out.
 pub(super) fn with_amounts(sentence: &str) -> Markup {
     let sentence = visible_text(sentence);
     let words: Vec<&str> = sentence.split(' ').collect();
-    // a name may be digits too
+    // Check the preceding word, because a party name can also consist of digits.
     let is_amount = |index: usize| {
         index
             .checked_sub(1)

@@ -1,4 +1,4 @@
-//! Signing in and out. The cookie is the pass of a session. It does not contain the token, and `/v1` does not take it.
+//! Signing in and out. The cookie holds a session secret instead of the token, and is not accepted by `/v1`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn passes(headers: &HeaderMap) -> Vec<String> {
     own.map(|(_, pass)| pass.to_owned()).collect()
 }
 
-/// Browsers share cookies between the ports of a host, so each desk names its own by its port.
+/// Returns the session cookie's name. It includes the port, because browsers share cookies across all ports of a host.
 fn cookie_name(headers: &HeaderMap) -> String {
     let port = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse::<u16>().ok());
     port.map_or_else(|| "seriatim".to_owned(), |port| format!("seriatim-{port}"))
@@ -42,7 +42,7 @@ pub(super) fn expect_own_origin(headers: &HeaderMap) -> Result<(), Problem> {
     let is_own = match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == text("host")),
-        // no browser
+        // Without either header, the client is not a browser.
         (None, None) => true,
     };
     is_own
@@ -54,7 +54,7 @@ pub(super) async fn show() -> Redirect {
     Redirect::to("/")
 }
 
-/// `next` is where the person wanted to go.
+/// Renders the sign-in screen. `next` is the path to redirect to after signing in.
 pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
     let body = html! {
         form #sign-in .card.narrow method="post" action="/sign-in" {
@@ -78,7 +78,8 @@ pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
 pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
     let (headers, mut from) = (request.headers().clone(), requester(&desk, &request, None));
     let form = FormValues::read(request).await?;
-    // only a path of this desk: browsers take two slashes, or a slash and a backslash, for another host
+    // Redirect only to local paths. Browsers treat two slashes, or a slash and a backslash, as the start of another
+    // host.
     let is_own = |path: &&str| {
         path.starts_with('/')
             && !path.starts_with("//")
@@ -108,7 +109,7 @@ pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) ->
     let Some(SignedIn { token, .. }) = signed_in(&desk, &headers) else { return Ok(response) };
     let (from, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
     desk.blocking(move |desk| Ok(desk.sessions.end(&passes(&headers), now)?)).await?;
-    // the session has ended, and the failure is logged
+    // The session has already ended, so a failed write is only logged.
     drop(desk.access_log.write_request(&from, "POST", "/sign-out", response.status().as_u16()));
     Ok(response)
 }

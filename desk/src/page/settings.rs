@@ -1,4 +1,4 @@
-//! The settings of the day, for administrators. A list is written with one item a line.
+//! The administrators' screen for the settings of queued instructions. Lists are entered with one item per line.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use desk_engine::{CashTolerance, DaySettings, NettingRate};
@@ -23,7 +23,7 @@ pub(super) const FIELDS: &[&str] = &[
     "closed_weekdays",
     "holidays",
 ];
-/// For each field, its title and what it does.
+/// The label and hint of each field in [`FIELDS`].
 const TEXTS: [(&str, &str); FIELDS.len()] = [
     ("Time zone", "Determines the desk's business date. For example, Europe/Zurich."),
     (
@@ -52,11 +52,12 @@ const TEXTS: [(&str, &str); FIELDS.len()] = [
     ("Closed weekdays", "No queued instruction settles on these days. One per line, such as Saturday."),
     ("Holidays", "No queued instruction settles on these days. One per line, such as 2027-12-25."),
 ];
-/// No name has these signs.
+/// Separates a name from its value. Names can contain neither this character nor the group separator.
 const VALUE_SIGN: char = '=';
 const GROUP_SIGN: char = ';';
 
-/// The parameters replace the present values, so that a review can lead back.
+/// Shows the settings form. Query parameters override the current values, so that going back from the review preserves
+/// edits.
 pub(super) async fn show(
     visit: Visit,
     QueryParameters(asked): QueryParameters<FormValues>,
@@ -121,7 +122,7 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
     Ok(review.answer(visit, values))
 }
 
-/// In the order of [`FIELDS`].
+/// Formats each setting as lines of text, in the order of [`FIELDS`].
 fn lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
     let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SIGN} {amount}");
     [
@@ -141,7 +142,7 @@ fn lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
     ]
 }
 
-/// A field that is not sent stays as it is, and an empty one is emptied.
+/// Parses the form into a settings update. An omitted field is left unchanged, and an empty field is cleared.
 fn change(values: &FormValues) -> Result<DaySettings, Problem> {
     let items = |text: &str, sign: char| -> Vec<String> {
         text.split(sign).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()

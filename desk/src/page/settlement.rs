@@ -1,4 +1,4 @@
-//! One settlement: its terms, what can be done about it, its life and its proof.
+//! The screen for one settlement: its terms, available actions, timeline and proof.
 
 use axum::response::Response;
 use desk_engine::{ReaderPosition, SettlementRecord, SettlementStatus};
@@ -36,7 +36,7 @@ pub(super) async fn review(
     }
 }
 
-/// Accepts, rejects or withdraws.
+/// Accepts, rejects or withdraws a proposal, as the form specifies.
 pub(super) async fn answer(
     visit: Visit,
     PathParameter(position): PathParameter,
@@ -48,7 +48,7 @@ pub(super) async fn answer(
     }
 }
 
-/// Only an acceptance has a reference.
+/// Returns the values to submit, clearing the reference unless the action is an acceptance.
 fn sent(values: &FormValues) -> FormValues {
     if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") }
 }
@@ -60,7 +60,7 @@ async fn refuse(
     failure: HttpFailure,
 ) -> Result<Response, HttpFailure> {
     let form = FilledForm::failed(values, failure.clone());
-    // whatever else fails, the person has to learn what became of the instruction
+    // If rendering also fails, report the original failure, because the user must learn the instruction's outcome.
     let screen = with_screen_timeout(render(visit.clone(), parsed("position", position)?, form.clone()))
         .await
         .map_err(|_other| failure)?;
@@ -105,7 +105,7 @@ fn facts(desk: &Desk, record: &SettlementRecord) -> Markup {
     }
 }
 
-/// A form for each party that the visitor can act for.
+/// Renders a form to accept, reject or withdraw the proposal for each party that the user may act for.
 fn answers(visit: &Visit, record: &SettlementRecord, sent: &FormValues) -> Markup {
     let desk = &visit.desk;
     let has_locked = |party: &Party| record.allocations.iter().any(|(_, locked)| locked.payer == *party);

@@ -1,4 +1,4 @@
-//! Signing with a key that the desk does not hold: in the browser, or anywhere else by hand.
+//! Screens for signing with a key that the desk does not hold, either in the browser or with an external tool.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -98,7 +98,7 @@ pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response,
         Err(failure) if failure.0.is_transient() => failure,
         Err(failure) => return Err(failure),
     };
-    // a new form would have a new reference, and might settle a second time
+    // Offer to resubmit the same transaction, because a new form would have a new reference and might settle twice.
     let markup = html! {
         form .card.narrow method="post" action="/submit" {
             h1 { @if failure.0.is_unknown() { "The outcome is unknown" } @else { "The transaction was not sent" } }

@@ -1,4 +1,5 @@
-//! A party's statement: for each asset the opening balance, every movement and the closing balance, and the same as files.
+//! The statement screen and its downloads, with a party's opening balance, movements and closing balance for each
+//! asset.
 
 use axum::response::Response;
 use desk_engine::{MinorUnits, Movement, MovementKind, Posting, StatementRequest, time_text};
@@ -19,9 +20,9 @@ use crate::statements::{NamedStatement, StatementFormat};
 pub(super) const PARAMETERS: &[&str] = &["party", "from", "to"];
 pub(super) const DOWNLOAD_PARAMETERS: &[&str] = &["party", "from", "to", "format"];
 
-/// Movements on one screen, give or take those of a millisecond.
+/// The approximate number of movements per screen. Movements in the same millisecond are never split across screens.
 const ROWS: usize = 500;
-/// Assets on one screen. Anybody can send a party new ones.
+/// The maximum number of assets per screen, since anyone can send a party new assets.
 const ASSETS_MAX: usize = 50;
 const FORMATS: [(&str, &str, StatementFormat); 4] = [
     ("xlsx", "Excel", StatementFormat::Xlsx),
@@ -54,7 +55,7 @@ pub(super) async fn download(
 fn request(visit: &Visit, asked: &FormValues) -> Result<StatementRequest, Problem> {
     let desk = &visit.desk;
     let party = desk.engine.names().party("party", asked.required("party")?)?;
-    // a form escapes a plus, so the space before a time of day is no offset
+    // Forms percent-encode `+`, so a space here separates the date from the time and is not an offset's sign.
     let typed = |name| asked.get(name).map(|text| text.replacen(' ', "T", usize::from(!text.contains(['T', 't']))));
     let from = typed("from").map(|text| period_start(desk, "from", &text)).transpose()?;
     let to = typed("to").map(|text| period_end(desk, "to", &text)).transpose()?;

@@ -1,4 +1,4 @@
-//! The first screen: what needs a person, and then the sums of the day.
+//! The Today screen, which shows the items that need attention and the day's totals.
 
 use axum::response::Response;
 use desk_engine::{DaySums, KeptSearch, KeptState, SettlementFilter, SettlementStatus, StateSum};
@@ -15,12 +15,12 @@ use super::visit::{Visit, with_part_timeout};
 use super::{blotter, failures, kept_list};
 use crate::tokens::TokenRight;
 
-/// Instructions of each state, and settlements of each list.
+/// The number of instructions or settlements shown in each list.
 const ROWS: usize = 3;
 const ASSETS_MAX: usize = 8;
-/// The width of the picture in its own units.
+/// The width of the stacked bar of instruction states, in SVG user units.
 const BAR_WIDTH: u64 = 1_000;
-/// So that one instruction among thousands is seen.
+/// The minimum width of a bar segment, so that one instruction among thousands is still visible.
 const PART_WIDTH_MIN: u64 = 12;
 const NEED_A_PERSON: [(KeptState, &str); 5] = [
     (KeptState::AwaitingApproval, "Awaiting approval"),
@@ -30,7 +30,7 @@ const NEED_A_PERSON: [(KeptState, &str); 5] = [
     (KeptState::Expired, "Expired today"),
 ];
 
-/// With any parameter it is the blotter, which had this address.
+/// Shows the Today screen. A request with query parameters shows the blotter, which used to be served at this path.
 pub(super) async fn show(
     visit: Visit,
     QueryParameters(asked): QueryParameters<FormValues>,
@@ -174,7 +174,7 @@ fn amounts(id: &str, title: &str, sum: &StateSum) -> Markup {
     }
 }
 
-/// One bar with a part for each state. The list below it has the same numbers.
+/// Draws a stacked bar with one segment per instruction state. The list below the bar gives the same figures as text.
 fn bar(states: &[&StateSum], netted: u64, total: u64) -> Markup {
     let parts = states.iter().flat_map(|sum| {
         let netted = if sum.state == KeptState::Settled { netted } else { 0 };

@@ -1,4 +1,4 @@
-//! One request of a person who is signed in, and how a screen answers it: once, or as a stream.
+//! An authenticated web UI request, and its response as either a single screen or a stream of updates.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,16 +21,17 @@ use crate::http::guard::{MaySee, SignedIn};
 use crate::principal::Principal;
 use crate::tokens::TokenRight;
 
-/// How long a screen may take. The client would go on trying for far longer than anybody waits.
+/// The time limit for rendering a screen. The ledger client would otherwise retry for far longer than a user waits.
 const SCREEN_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long one of its parts waits for a node, before it says that none answers.
+/// How long one part of a screen waits before it reports that no node is responding.
 const PART_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest pause between two updates.
 const UPDATE_PAUSE: Duration = Duration::from_millis(500);
-/// A pause is also this many times as long as the update took, so that an open page takes little from the instructions.
+/// The pause between updates, as a multiple of the last update's rendering time, so that an open screen takes little
+/// capacity from instructions.
 const PAUSE_FACTOR: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
-/// Then the browser opens the stream again.
+/// How long an update stream stays open before the browser has to reconnect.
 const STREAM_LENGTH: Duration = Duration::from_secs(600);
 
 pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
@@ -39,7 +40,7 @@ pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
 pub(super) struct Visit {
     pub(super) desk: Arc<Desk>,
     pub(super) by: Arc<Principal>,
-    /// Of its session, unless it has sent the token itself.
+    /// The session's secret, or `None` if the request was authenticated with a bearer token.
     pass: Option<String>,
     wants_updates: bool,
 }
@@ -69,7 +70,7 @@ impl Visit {
         (status, Html(frame::document(&self.desk, Some(&self.by.token), screen).into_string())).into_response()
     }
 
-    /// Answers with a screen, or with its updates.
+    /// Responds with the rendered screen, or with a stream of its updates if the browser requested one.
     pub(super) async fn show(
         self,
         render: impl Fn(Self) -> Rendering + Send + Sync + 'static,
@@ -80,7 +81,7 @@ impl Visit {
         Ok(self.answer(StatusCode::OK, &with_screen_timeout(render(self.clone())).await?))
     }
 
-    /// Ends after the first screen that is not live, and when the token is revoked or the session is over.
+    /// Streams updates until the screen can no longer change, the token is revoked or the session ends.
     fn updates(self, render: Arc<dyn Fn(Self) -> Rendering + Send + Sync>) -> Response {
         let stopping = self.desk.engine.until_stopped();
         let updates = stream::unfold(Some((String::new(), Duration::ZERO)), move |state| {

@@ -1,4 +1,4 @@
-//! The id of a statement, and the token by which its next page continues it.
+//! Statement ids, and the page tokens that continue a statement under the same id.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,14 +7,14 @@ use desk_engine::Statement;
 use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 
-/// The limits of ISO 20022.
+/// ISO 20022 limits the length of a statement id and the number of pages.
 const ID_CHARACTERS_MAX: usize = 35;
 const PAGES_MAX: u32 = 99_999;
 
 #[derive(Debug, Clone)]
 pub(crate) struct PageToken {
     pub(super) number: u32,
-    /// Where the first page begins.
+    /// The start time of the statement's first page.
     pub(super) start: LogTime,
     pub(super) id: String,
 }

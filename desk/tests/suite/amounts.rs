@@ -1,4 +1,4 @@
-//! Assets that get decimals, and limits that change, under running desks.
+//! Tests of assets that are given decimals, and of validity limits that change, while desks are running.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn the_ledger_knows_of_minor_units_before_the_first_issue_is_sent() {
         let alice = Account::open(&client, key).await.unwrap();
         let asset = alice.asset("EUR".parse().unwrap());
         assert_eq!(desk.refusal(pay("P", "1000 EUR@alice")).await, 400);
-        // what comes first passes, and the issue itself is refused
+        // Let the transaction that records the asset's first use commit, and refuse the issue itself.
         let refusal = client::testkit::Mishap::Refuse(proto::Problem::bad_request("body", "held up"));
         desk.node.plan([client::testkit::Mishap::LoseAnswer, refusal]);
         desk.post("settlements", issue("I", "1000 EUR@alice")).await;

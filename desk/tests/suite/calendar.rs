@@ -1,4 +1,4 @@
-//! Business dates: the ledger's time in the desk's zone, with closed days.
+//! Tests of business dates, which follow the ledger's time in the desk's time zone and skip closed days.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Confined tokens, and what a proof discloses. `cli/tests/suite/commands/privacy/` calls every route with them.
+//! Tests of party-scoped tokens and of the data that proofs disclose. `cli/tests/suite/commands/privacy/` calls every
+//! route with such tokens.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, pay, propose, run_process, swap, with_desk};
 
-/// Alice pays Bob and Carol in turn. Returns whether a transaction has paid both.
+/// Sends alternating payments from Alice to Bob and Carol. Returns whether any single transaction paid both.
 async fn pays_both_at_once(desk: &TestDesk, prefix: &str) -> bool {
     let payment =
         |(number, to)| changed(&pay(&format!("{prefix}-{number}"), "1.00 USD"), json!({ "counterparty": to }));

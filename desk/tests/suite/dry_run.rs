@@ -1,4 +1,4 @@
-//! A dry run says what would happen, and changes nothing.
+//! Tests that a dry run predicts the results of instructions and changes nothing.
 
 use http_body_util::BodyExt;
 use serde_json::{Value, json};

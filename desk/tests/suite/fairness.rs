@@ -1,10 +1,10 @@
-//! Which of two competing circles gets the funds.
+//! Tests of how netting allocates funds between competing cycles of trades.
 
 use serde_json::{Value, json};
 
 use crate::fixture::{changed, pay, swap, with_desk};
 
-/// Two circles want Alice's only ten gilts. Returns whether the older one, of 100,000 USD, gets them.
+/// Queues two cycles that compete for Alice's ten gilts. Returns whether the older cycle, worth 100,000 USD, settles.
 fn older_circle_wins(later: &str, rates: &Value, unrelated: &[Value]) -> bool {
     let mut wins = false;
     with_desk(async |desk, _, _| {

@@ -1,4 +1,4 @@
-//! Files of trades: what they settle, how often, and what is said about each line.
+//! Tests that trade files settle each line at most once and report its result.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) async fn reports(desk: &TestDesk, query: &str, file: &str) -> Value {
     lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
 }
 
-/// The status of each line, or the number of its problem.
+/// Submits a file and returns each line's status, or its error code if the line failed.
 pub(crate) async fn results(desk: &TestDesk, query: &str, file: &str) -> Vec<String> {
     let result = |report: &Value| match report.pointer("/problem/code") {
         Some(code) => code.to_string(),
@@ -40,7 +40,7 @@ async fn refusal(desk: &TestDesk, query: &str, file: &str) -> Value {
     answer(desk.send("POST", &format!("files?{query}"), &[], file.to_owned()).await).await
 }
 
-/// A desk with the key of only this party.
+/// Opens a desk that holds only this party's key.
 pub(crate) async fn firm(ledger: &LocalLedger, folder: &Path, party: &str) -> TestDesk {
     let (keys, file) = (folder.join(format!("{party}-keys")), format!("{party}.key"));
     std::fs::create_dir_all(&keys).unwrap();
@@ -48,7 +48,7 @@ pub(crate) async fn firm(ledger: &LocalLedger, folder: &Path, party: &str) -> Te
     TestDesk::with(ledger, DeskOptions { keys: Arc::new(KeyFolder(keys)), ..options(folder, party) }).await.unwrap()
 }
 
-/// The file of a firm that buys or sells one bond in each trade.
+/// Builds one firm's trade file, in which each trade buys or sells one bond.
 pub(crate) fn blotter(side: &str, counterparty: &str, references: impl IntoIterator<Item = usize>) -> String {
     let rows = references.into_iter().map(|number| format!("T-{number},{side},{counterparty},1,BOND,10.00,USD\n"));
     "ref,side,counterparty,qty,symbol,price,ccy\n".to_owned() + &rows.collect::<String>()
@@ -79,7 +79,7 @@ fn every_sample_settles() {
         let instructions = include_str!("../../trades/samples/instructions.csv");
         let expected = ["settled", "settled", "open", "settled", "open", "settled"];
         let mut found = results(&desk, "", instructions).await;
-        // a proposal is reported as it is at that moment
+        // A proposal may be reported as open or settled, depending on timing.
         found[2] = found[2].replace("settled", "open");
         assert_eq!(found, expected);
         let again = ["settled", "settled", "settled", "settled", "not due", "settled"];
@@ -124,7 +124,7 @@ fn each_line_fails_by_itself() {
         assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
         let corrected = file.replace(",2,BOND", ",1,BOND");
         assert_eq!(results(&desk, "", &corrected).await, ["settled", "settled", "settled", "307", "307", "400"]);
-        // what has settled is not denied
+        // Lines that have already settled are still reported as settled.
         assert_eq!(results(&desk, "", &file).await, ["settled", "settled", "419", "307", "307", "400"]);
         assert_eq!(desk.free("alice").await, ["1 BOND", "990.00 USD"]);
         let edited = format!("{HEADER}T-1,alice,bob,3,BOND,10.00,USD\n");
@@ -238,7 +238,7 @@ fn a_trade_that_has_expired_settles_if_the_counterparty_proposes_it() {
 #[test]
 fn a_file_may_have_more_lines_than_run_at_once() {
     with_desk(async |desk, _, _| {
-        // long enough for the references to leave the cache for their file
+        // Use enough lines for the references to spill from the cache to disk.
         let rows: String = (0..40_000).map(|number| format!("P-{},alice,bob,0.01,USD\n", number % 39_999)).collect();
         let shown = text(&desk, "dry_run", &[], &format!("reference,from,to,amount,currency\n{rows}")).await;
         assert_eq!(shown.matches(",understood,").count(), 40_000);

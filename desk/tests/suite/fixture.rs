@@ -1,4 +1,4 @@
-//! A running desk, and calls to it.
+//! A test fixture that runs a desk and calls its API.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-/// Longer than any test takes.
+/// The time limit for a test, which is longer than any passing test takes.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs a process from start to end. Its end stops every task wherever it is, as a crash does.
+/// Runs `work` on its own runtime to simulate a process. When it completes, every task stops abruptly, as in a crash.
 pub(crate) fn run_process<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { tokio::time::timeout(TEST_TIMEOUT, Box::pin(work)).await.unwrap() })
@@ -43,7 +43,7 @@ pub(crate) struct TestDesk {
 }
 
 impl TestDesk {
-    /// The desk of this name. All desks of a folder have the same keys, names and administrator.
+    /// Opens the named desk. All desks in a directory share their keys, address book and administrator token.
     pub(crate) async fn open(ledger: &LocalLedger, folder: &Path, name: &str) -> Self {
         Self::with(ledger, options(folder, name)).await.unwrap()
     }
@@ -83,7 +83,7 @@ impl TestDesk {
         desk
     }
 
-    /// Sends further calls to another desk of the same folder.
+    /// Redirects later calls to another desk in the same directory.
     pub(crate) fn call_at(&mut self, desk: &Arc<Desk>) {
         (self.router, self.desk) = (desk.router(), Arc::clone(desk));
     }
@@ -127,12 +127,12 @@ impl TestDesk {
         self.post_ok("settlements", instruction).await
     }
 
-    /// The number of the error with which an instruction fails.
+    /// Submits an instruction and returns the error code of its failure.
     pub(crate) async fn refusal(&self, instruction: Value) -> Value {
         self.post("settlements", instruction).await["code"].clone()
     }
 
-    /// What a party has free, in alphabetical order.
+    /// Returns a party's free balances, sorted as text.
     pub(crate) async fn free(&self, party: &str) -> Vec<String> {
         let mut free = texts(&self.get(&format!("parties/{party}/balances")).await, "/free");
         free.sort();
@@ -151,13 +151,13 @@ pub(crate) async fn answer(response: Response) -> Value {
     answer
 }
 
-/// The text at a JSON pointer in each item of a list; empty where there is none.
+/// Returns the string at a JSON pointer in each item of a list, or an empty string if it is absent.
 pub(crate) fn texts(list: &Value, pointer: &str) -> Vec<String> {
     let text = |item: &Value| item.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     list.as_array().unwrap().iter().map(text).collect()
 }
 
-/// An instruction with some fields changed. Null removes one.
+/// Returns a copy of an instruction with the given fields replaced. A null value removes its field.
 pub(crate) fn changed(instruction: &Value, changes: Value) -> Value {
     let mut fields = instruction.as_object().unwrap().clone();
     fields.extend(changes.as_object().unwrap().clone());
@@ -190,7 +190,7 @@ pub(crate) fn with_desk(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
     run_process(async { test(TestDesk::funded(&ledger, folder.path()).await, &ledger, folder.path()).await });
 }
 
-/// Pays Bob so many of Alice's cents without a desk, so that no stop applies.
+/// Pays `cents` from Alice to Bob directly on the ledger, bypassing the desk's holds and cancellations.
 pub(crate) async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, reference: &str, cents: i128) {
     let [alice, bob] =
         ["alice", "bob"].map(|name| client::Key::load(&folder.join(format!("keys/{name}.key"))).unwrap());

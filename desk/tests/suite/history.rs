@@ -1,4 +1,5 @@
-//! After a restore or a gap: a reader gets each event once or is told, nothing wrongly stays open, and proofs outlast history.
+//! Tests of ledger restores and journal gaps. Readers receive each event once or an error, ended proposals do not stay
+//! open, and proofs survive pruning.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(crate) fn ledger(incarnation: Option<u8>) -> LocalLedger {
     ledger
 }
 
-/// A ledger with the first batches of another, and an incarnation of its own if that has one.
+/// Simulates a restore by replaying the first `batches` of a ledger into a new ledger with the given incarnation.
 pub(crate) async fn restored(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> LocalLedger {
     let (old, new) = (from.client(), ledger(incarnation));
     let mut updates = old.updates(&Watch { from_batch: 1, parties: Vec::new(), with_records: true }).await.unwrap();
@@ -38,12 +39,12 @@ pub(crate) async fn restored(from: &LocalLedger, batches: u64, incarnation: Opti
     new
 }
 
-/// Lets a stranger order transactions, and prunes all but the last.
+/// Commits transactions for an unrelated party, then prunes all history but the last.
 pub(crate) async fn prune(ledger: &LocalLedger, transactions: usize) {
     prune_behind(ledger, transactions, &[]).await;
 }
 
-/// The same, once these desks have read them.
+/// Commits unrelated transactions and prunes the history, after `desks` have read it.
 async fn prune_behind(ledger: &LocalLedger, transactions: usize, desks: &[&TestDesk]) {
     let (client, key) = (ledger.client(), Key::from_seed([9; 32]));
     for _ in 0..transactions {
@@ -75,7 +76,7 @@ async fn references(mut stream: Response, count: usize) -> Vec<String> {
     )
 }
 
-/// Why events and lists refuse a position.
+/// Checks that the event stream and the settlement list both refuse a cursor, and returns the reason.
 async fn refusal(desk: &TestDesk, position: &str) -> Value {
     let of_events = answer(after(desk, position).await).await;
     assert_eq!((&of_events["status"], &of_events["code"]), (&json!(410), &json!(308)), "{of_events}");
@@ -106,7 +107,7 @@ fn a_position_outlasts_a_restore_only_if_its_event_does() {
             }
             assert_eq!(refusal(&desk, &undone).await, "other-history");
             assert_eq!(references(after(&desk, &kept).await, 3).await, ["undone", "A", "B"]);
-            // as the releases before gave it out
+            // Truncate the cursor to the format of earlier releases.
             assert_eq!(refusal(&desk, &kept[..kept.len() - 21]).await, "unchecked");
         });
     }
@@ -189,7 +190,7 @@ fn a_gap_that_opens_under_a_reader_ends_its_stream_and_says_how_to_go_on() {
         assert_eq!(references(from_start, 4).await, ["USD", "BOND", "before", ""]);
         let skipping = desk.send("GET", &format!("events?after={before}&skip_gaps=true"), &[], ()).await;
         assert_eq!(references(skipping, 2).await, ["", "later"]);
-        // the desk without a gap has it all
+        // The other desk has no gap, so it returns every event.
         assert_eq!(references(after(&other, &before).await, 2).await, ["lost", "later"]);
         assert_eq!(other.get("settlements").await.get("gaps"), None);
     });
@@ -323,7 +324,7 @@ fn a_reader_is_told_that_an_added_key_has_brought_events_before_its_position() {
         let gap = events(&mut after(&desk, &last).await, 2).await.remove(1).1;
         assert_eq!((&gap["cause"], &gap["parties"]), (&json!("added-past"), &json!(["alice"])), "{gap}");
         assert_eq!(desk.get(&format!("settlements?after={last}")).await["gaps"], json!([gap]));
-        // who begins at the start gets everything
+        // A reader that starts from the beginning receives every event.
         assert_eq!(references(after(&desk, "start").await, 2).await, ["USD", "BOND"]);
         let next = desk.get("settlements?limit=1").await["next"].as_str().unwrap().to_owned();
         assert_eq!(desk.get(&format!("settlements?after={next}")).await.get("gaps"), None);

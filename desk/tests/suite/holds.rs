@@ -1,11 +1,11 @@
-//! Holds, later dates and cancellations of rows, and files that contradict themselves.
+//! Tests of file rows that hold, postpone or cancel a trade, and of files with contradictory rows.
 
 use serde_json::json;
 
 use crate::files::{blotter, firm, reports, results, with_two_desks};
 use crate::fixture::{TestDesk, with_desk};
 
-/// Alice buys a bond in each trade, with this status and date.
+/// Builds a file in which Alice buys one bond per trade, with the given status and settlement date.
 fn bought(references: impl IntoIterator<Item = usize>, status: &str, date: &str) -> String {
     let row = |number| format!("T-{number},buy,bob,1,BOND,10.00,USD,{status},{date}\n");
     let rows: String = references.into_iter().map(row).collect();
@@ -33,7 +33,7 @@ fn a_hold_or_a_later_date_withdraws_the_proposal_until_the_line_comes_again() {
                 );
             }
             assert_eq!(results(&alice, "", &confirmed(number)).await, ["open"]);
-            // the terms are the first ones, which the counterparty computes from its own books
+            // The released proposal has its original terms, which the counterparty computes from its own records.
             let accept = json!({
                 "action": "accept", "reference": format!("T-{number}"), "party": "bob", "counterparty": "alice",
                 "deliver": "1 BOND", "receive": "10.00 USD",
@@ -84,7 +84,7 @@ fn any_desk_of_the_firm_holds_and_only_that_one_releases() {
         assert!(refused["code"] == 422 && refused["detail"].to_string().contains("hold it here first"), "{refused}");
         assert_eq!(results(&alice, "", &bought([1], "on hold", "")).await, ["not due"]);
         assert_eq!(results(&alice, "", &confirmed(1)).await, ["open"]);
-        // a withdrawal by hand is no hold
+        // A manual withdrawal is not a hold, so resubmitting the line does not release it.
         alice.settle(json!({ "action": "withdraw", "party": "alice", "reference": "T-1" })).await;
         assert_eq!(results(&alice, "", &confirmed(1)).await, ["422"]);
     });

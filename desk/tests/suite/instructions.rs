@@ -1,4 +1,4 @@
-//! What each instruction does, and what is said about a wrong one.
+//! Tests of each immediate instruction and of the errors for invalid instructions.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ fn a_description_neither_changes_nor_multiplies_what_a_running_system_sends() {
         assert_eq!(desk.post("assets", changed(&euro, json!({ "decimals": 3 }))).await["code"], 421);
         assert_eq!(desk.refusal(issue("2", "100 EUR@bob")).await, 307);
         assert_eq!(desk.settle(issue("2", "100.0 EUR")).await["legs"][0]["minor_units"], "10000");
-        // another issuer's symbol does not take the place of the known one
+        // Another issuer's asset with the same symbol does not replace the address book entry.
         assert_eq!(
             desk.post_ok("assets", changed(&euro, json!({ "issuer": "alice" }))).await["written_as"],
             "EUR@alice"

@@ -1,4 +1,4 @@
-//! Instructions that wait: for their date, for funds, for a release and for an approval.
+//! Tests of queued instructions that wait for their date, funds, a release or an approval.
 
 use client::testkit::LocalLedger;
 use desk_engine::{DeskLocations, back_up};
@@ -12,12 +12,12 @@ impl TestDesk {
         self.post_ok("instructions", instruction).await
     }
 
-    /// `what` is such as `K-1/hold`.
+    /// Applies a change to a queued instruction. `path` has the reference and the change, such as `K-1/hold`.
     pub(crate) async fn change(&self, what: &str) -> Value {
         crate::fixture::answer(self.send("POST", &format!("instructions/{what}"), &[], ()).await).await
     }
 
-    /// Waits until a kept instruction is in this state.
+    /// Waits until a queued instruction is in this state.
     pub(crate) async fn until_state(&self, reference: &str, state: &str) -> Value {
         loop {
             let kept = self.get(&format!("instructions/{reference}")).await;
@@ -37,18 +37,18 @@ impl TestDesk {
         self.as_token(&self.post_ok("tokens", token).await["secret"])
     }
 
-    /// Today in the zone that it sets.
+    /// Sets the desk's time zone and returns the resulting business date.
     async fn move_to(&self, zone: &str) -> Value {
         self.post_ok("settings", json!({ "time_zone": zone })).await;
         self.get("day").await["date"].clone()
     }
 }
 
-/// Their dates always differ.
+/// The western and eastern zones are 26 hours apart, so their dates always differ.
 const WEST: &str = "Etc/GMT+12";
 const EAST: &str = "Etc/GMT-14";
 
-/// A payment out of Bob's dollars, of which he has none at first.
+/// Builds a payment from Bob to Alice. Bob starts with no dollars.
 pub(crate) fn from_bob(reference: &str, amount: &str) -> Value {
     changed(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
 }
@@ -132,7 +132,7 @@ fn a_change_says_what_has_really_happened() {
         assert_eq!(desk.change("P-1/release").await["state"], "settled");
         assert_eq!([&desk.change("P-1/cancel").await["code"], &desk.change("P-1/hold").await["code"]], [423, 423]);
 
-        // each is cancelled while it settles
+        // Race a cancellation against the settlement of each instruction.
         let mut paid = 1500;
         for number in 0..20 {
             let reference = format!("R-{number}");

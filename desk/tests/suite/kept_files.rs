@@ -1,4 +1,5 @@
-//! Files whose lines are kept: they wait, match, are changed by later files, and need a second person if their sums are large.
+//! Tests of queued files, whose lines wait, match, are changed by later files, and need approval if their totals are
+//! large.
 
 use client::testkit::LocalLedger;
 use serde_json::{Value, json};
@@ -16,13 +17,14 @@ const HELD_SELLER: &str = include_str!("../cases/hold-2-seller-holds.xml");
 const BUYER: &str = include_str!("../cases/hold-3-buyer.xml");
 const CANCELLED: &str = include_str!("../cases/cancel-ignored.xml");
 
-/// A file of Alice's payments to Bob: each a reference, an amount and a status.
+/// Builds a file of Alice's payments to Bob from `(reference, amount, status)` rows.
 fn payments(rows: &[(&str, &str, &str)]) -> String {
     let rows = rows.iter().map(|(reference, amount, status)| format!("{reference},alice,bob,{amount},USD,{status},\n"));
     PAYMENTS.to_owned() + &rows.collect::<String>()
 }
 
-/// For each message `settled`, or `matched` and the codes of its status.
+/// Queues an ISO 20022 file. Returns `settled` for each confirmed message, and otherwise its match status and reason
+/// codes.
 async fn codes(desk: &TestDesk, file: &str) -> Vec<String> {
     let answer = text(desk, KEEP, &[], &dated(file)).await;
     let codes = |message: &str| {
@@ -148,7 +150,7 @@ fn rows_of_two_firms_match_under_their_own_references() {
         let header = "ref,party,side,counterparty,qty,symbol,amount,ccy\n";
         let (bought, sold) = ("A-1,alice,buy,bob,5,BOND,100.00,USD\n", "B-9,bob,sell,alice,5,BOND,100.00,USD\n");
         assert_eq!(results(&desk, KEEP, &format!("{header}{bought}")).await, ["unmatched"]);
-        // without `keep` it would speak for both, but it is kept as one side
+        // Without `keep` the row would act for both parties, but it is already queued as one side of the trade.
         assert_eq!(results(&desk, "", &format!("{header}{bought}")).await, ["unmatched"]);
         let near =
             reports(&desk, KEEP, &format!("{header}{}", sold.replace("B-9", "B-8").replace("100.00", "101.00"))).await;
@@ -243,7 +245,7 @@ fn rows_amend_and_cancel_and_a_file_that_comes_again_undoes_nothing() {
         fund(&desk, "20000 USD").await;
         desk.until_state("A", "settled").await;
         assert_eq!(desk.free("alice").await, ["18000.00 USD"]);
-        // also a file that is not kept stops what is
+        // A cancellation in an immediately executed file also stops a queued instruction.
         assert_eq!(results(&desk, "", &payments(&[("C", "7000.00", "cancelled")])).await, ["cancelled"]);
     });
 }
@@ -426,7 +428,7 @@ fn an_amendment_keeps_what_the_other_rows_of_its_file_state() {
             assert_eq!(results(&desk, KEEP, &file).await, expected);
             let kept = desk.get("instructions/A").await;
             assert_eq!(json!([kept["deliver"], kept["settlement_date"], kept["priority"]]), json!([amount, later, 2]));
-            // the same file does not undo this
+            // Resubmitting the file must not undo this amendment.
             desk.post_ok("instructions/A/amend", json!({ "deliver": "4.00 USD" })).await;
         }
         assert_eq!(desk.get("instructions/B").await["deliver"], "2.00 USD");

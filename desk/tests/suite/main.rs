@@ -1,4 +1,4 @@
-//! A desk's routes over a ledger in the test's process.
+//! Integration tests of the desk's HTTP routes against an in-process ledger.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod fixture;

@@ -1,4 +1,4 @@
-//! Columns that are not read, the mappings that answer for them, and workbooks.
+//! Tests of unrecognised columns, saved mappings and workbooks.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::page::{cookie, visit};
 const WITH_FEE: &str = "Ref;Account;To;Amount;Fee;Note\nP-1;alice;bob;1,500 USD;0,500;rent\n";
 const JSON_LINES: [(&str, &str); 1] = [("accept", "application/x-ndjson")];
 
-/// The first report, or the refusal.
+/// Submits a file and returns its first line report, or the error if the file is refused.
 async fn first(desk: &TestDesk, query: &str, file: &[u8]) -> Value {
     let response = desk.send("POST", &format!("files?party=alice&{query}"), &JSON_LINES, file.to_vec()).await;
     let body = response.into_body().collect().await.unwrap().to_bytes();
@@ -143,7 +143,7 @@ fn a_reference_does_not_settle_again_without_its_zeros() {
     });
 }
 
-/// The screen of a file, once it says this.
+/// Follows a file's screen updates until they contain `expected`, and returns the markup received.
 async fn screen_with(desk: &TestDesk, path: &str, cookie: &str, expected: &str) -> String {
     let updates = visit(desk, path, &[("cookie", cookie), ("accept", "text/event-stream")], None).await;
     let (mut updates, mut seen) = (updates.into_body().into_data_stream(), String::new());

@@ -1,4 +1,5 @@
-//! Two firms send a trade under their own references, to one desk or to two.
+//! Tests of trade matching, in which two firms submit their sides under their own references, to the same desk or to
+//! separate desks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +50,7 @@ pub(crate) async fn two_desks(ledger: &LocalLedger, folder: &Path) -> [TestDesk;
     desks.try_into().ok().unwrap()
 }
 
-/// Runs a test with the buyer's and the seller's desk: first as one desk, then as two.
+/// Runs a test twice: first with the buyer and seller at the same desk, then at separate desks.
 fn at_one_desk_and_at_two(test: impl AsyncFn(&TestDesk, &TestDesk)) {
     with_desk(async |desk, _, _| test(&desk, &desk).await);
     with_two_desks(test);

@@ -1,4 +1,5 @@
-//! Messages of ISO 20022: as many deliveries as confirmations, each instruction once, and a code for what stands in the way.
+//! Tests of ISO 20022 messages. Each instruction settles at most once, each confirmation has a delivery, and unsettled
+//! instructions get a reason code.
 
 use std::path::Path;
 
@@ -41,12 +42,12 @@ pub(crate) fn with_market(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path))
     });
 }
 
-/// The files' day is before that of every test ledger.
+/// Moves a file's date to before the start of every test ledger, so that its instructions are due.
 pub(crate) fn dated(file: &str) -> String {
     file.replace("2026-12-23", "2025-11-17")
 }
 
-/// For each message `settled`, or the codes of its status.
+/// Submits an ISO 20022 file. Returns `settled` for each confirmed message, and otherwise its reason codes.
 async fn codes(desk: &TestDesk, file: &str) -> Vec<String> {
     let answer = text(desk, "party=alice", &[], &dated(file)).await;
     let codes = |message: &str| match message.contains("<SctiesSttlmTxConf>") {
@@ -181,7 +182,7 @@ fn an_instruction_settles_once_whichever_trade_it_names() {
         let free = free_of_payment(SELLER).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
         assert_eq!(codes(&desk, &format!("{SELLER}{BUYER}{free}")).await, ["settled"; 3]);
         let second = TestDesk::open(ledger, folder, "second").await;
-        // only the desk that has made a free delivery knows its trade
+        // Only the desk that made a free-of-payment delivery knows its common trade id.
         for (at, message, trade, code) in [
             (&second, SELLER, "HOLD-1", "REFE"),
             (&desk, &free, "FREE-1", "REFE"),
@@ -191,7 +192,7 @@ fn an_instruction_settles_once_whichever_trade_it_names() {
             assert_eq!(codes(at, &message.replace(trade, "OTHER")).await, [code]);
             assert_eq!(codes(at, &message.replace(&format!("<CmonId>{trade}</CmonId>"), "")).await, [code]);
         }
-        // the name of a trade is still free for an instruction, and the other way round
+        // A common trade id can still be used as an instruction id, and vice versa.
         let crossed = free.replace("F-1", "HOLD-1").replace("FREE-1", "HS-1");
         for _ in 0..2 {
             assert_eq!(codes(&second, &crossed).await, ["settled"]);
@@ -217,7 +218,7 @@ fn two_desks_that_get_an_instruction_at_once_propose_it_once() {
 #[test]
 fn what_stands_under_the_common_id_alone_is_not_done_again() {
     with_market(async |desk, _, _| {
-        // as the earlier release carried these messages out
+        // Execute these messages as an earlier release did, under their common id alone.
         let ten = format!("10 {ISIN}");
         let paid = json!({ "action": "pay", "reference": "FREE-1", "party": "firma", "counterparty": "firmb", "deliver": ten });
         desk.settle(paid).await;
@@ -292,7 +293,7 @@ fn a_cancellation_stops_its_instruction_before_and_after_it() {
         assert_eq!(codes(&desk, &cancellation("HS-2", "firma")).await, ["REFE"]);
         assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-2")).await, ["CANI"]);
         assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
-        // another instruction replaces it, and is then beyond cancelling
+        // A replacement instruction settles, and can then no longer be cancelled.
         assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-3")).await, ["settled"]);
         let late = text(&desk, "", &[], &cancellation("HS-3", "firma")).await;
         assert!(late.contains("<Id>DSET</Id>") && !late.contains("Rjctd"), "{late}");

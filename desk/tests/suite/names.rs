@@ -1,4 +1,4 @@
-//! The names that firms use, and that none changes its party silently.
+//! Tests that real-world party names are accepted, and that a name is never silently reassigned.
 
 use std::fs;
 use std::path::Path;
@@ -67,7 +67,7 @@ fn parties_have_the_names_that_firms_use() {
 
 #[test]
 fn a_name_keeps_its_party_while_its_key_is_missing_or_replaced() {
-    // whether the address book has the name, and whether another key has taken the place
+    // Vary whether the address book has the name, and whether the key was replaced by another.
     for (has_entry, is_replaced) in [(true, false), (false, false), (true, true), (false, true)] {
         let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
         let (folder, address) = (folder.path(), stopped_desk(&ledger, folder.path()));
@@ -96,7 +96,7 @@ fn a_name_keeps_its_party_while_its_key_is_missing_or_replaced() {
                 }
                 let other = json!({ "name": "alice", "address": other_key().party().address() });
                 assert_eq!(desk.post("parties", other).await["code"], NAME_TAKEN);
-                // nor is a file without a party taken for Bob's
+                // A file that names no party must not default to Bob, whose key is the only one left.
                 answer(desk.send("POST", "files", &[], "reference,payee,amount,currency\nF,alice,1,BOND@bob\n").await)
                     .await;
                 assert_eq!(desk.free("bob").await, [if has_entry { "50 BOND" } else { "50 BOND@bob" }]);

@@ -1,4 +1,4 @@
-//! Kept instructions that cannot settle one by one settle together.
+//! Tests that netting settles queued instructions together when they cannot settle individually.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, changed, pay, run_process, texts, with_desk};
 use crate::page_review::screen;
 
-/// They hold nothing at first.
+/// Parties that start with no funds.
 const FIRMS: [&str; 4] = ["carol", "dave", "erin", "frank"];
 
 async fn add_firms(desk: &TestDesk) {
@@ -35,12 +35,12 @@ fn purchase(reference: &str, buyer: &str, seller: &str, cash: &str, bonds: &str)
     changed(&payment(reference, buyer, seller, cash), swap)
 }
 
-/// Carol pays Dave, Dave pays Erin, and Erin pays Carol, under `NAME-1` to `NAME-3`.
+/// Builds a payment cycle from Carol to Dave to Erin to Carol, with the references `NAME-1` to `NAME-3`.
 fn circle(name: &str, amounts: [&str; 3]) -> Value {
     (0..3).map(|at| payment(&format!("{name}-{}", at + 1), FIRMS[at], FIRMS[(at + 1) % 3], amounts[at])).collect()
 }
 
-/// Waits until they have settled, and checks that netting has done so in one transaction.
+/// Waits until the instructions have settled, and checks that they were netted in one transaction.
 async fn until_netted(desk: &TestDesk, references: &[&str]) {
     let mut transactions = BTreeSet::new();
     for reference in references {
@@ -51,7 +51,8 @@ async fn until_netted(desk: &TestDesk, references: &[&str]) {
     assert_eq!(transactions.len(), 1, "{references:?}");
 }
 
-/// Returns once netting has looked at all that was kept before: it has then settled two payments that were kept after it.
+/// Waits until netting has considered everything queued so far, by queueing two offsetting payments and waiting for
+/// them to settle.
 async fn until_netting_has_looked(desk: &TestDesk, name: &str) {
     let [there, back] = ["there", "back"].map(|way| format!("{name}-{way}"));
     desk.keep(json!([payment(&there, "alice", "bob", "9999 USD"), payment(&back, "bob", "alice", "9999 USD")])).await;
@@ -281,7 +282,7 @@ fn where_members_are_kept_apart_only_two_parties_or_a_group_are_netted() {
         desk.post_ok("settings", json!({ "netting_groups": [["carol", "dave", "erin"]] })).await;
         until_netted(&desk, &["secret-1", "secret-2", "secret-3"]).await;
 
-        // Carol is no party to the second
+        // Carol is not a party to the second payment.
         let own = carol.get("settlements/secret-1").await;
         assert_eq!(carol.get("settlements/secret-2?party=dave").await["status"], 404);
         let (status, markup) =

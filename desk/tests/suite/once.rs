@@ -1,4 +1,4 @@
-//! A reference settles once: whatever is sent again, to whichever desk, after whichever crash.
+//! Tests that a reference settles at most once across resubmissions, desks and crashes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn a_reference_stands_for_one_instruction() {
 fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
     with_desk(async |one, ledger, folder| {
         let other = TestDesk::open(ledger, folder, "second").await;
-        // together they take all that Alice has, so the slower desk also runs short of funds
+        // The instructions spend all of Alice's funds, so the slower desk also sees insufficient funds.
         let payments = (0..195).map(|number| pay(&format!("P-{number}"), "4.10 USD"));
         let all: Value = payments.chain([pay("rest", "100 USD"), propose("T"), accept("T")]).collect();
         let (first, second) = tokio::join!(one.post("settlements", all.clone()), other.post("settlements", all));
@@ -42,7 +42,8 @@ pub(crate) fn crash_while_paying(ledger: &LocalLedger, folder: &Path) -> client:
     crash_during(ledger, folder, pay("crash", "10 USD"))
 }
 
-/// The same for any instruction with the reference `crash`.
+/// Crashes a desk while an instruction is in its outbox, and returns the transaction. The instruction's reference must
+/// be `crash`.
 pub(crate) fn crash_during(ledger: &LocalLedger, folder: &Path, instruction: Value) -> client::SignedTransaction {
     run_process(async {
         let desk = TestDesk::funded(ledger, folder).await;
@@ -95,7 +96,7 @@ fn a_desk_stops_on_a_ledger_that_lacks_what_it_has_reported() {
     run_process(async {
         TestDesk::funded(&LocalLedger::new("desk"), folder.path()).await.settle(pay("P", "1 USD")).await
     });
-    // of the same name: at first shorter than the journal, and then longer
+    // A different ledger with the same name, which is first shorter than the journal and then longer.
     let other = LocalLedger::new("desk");
     for _ in 0..2 {
         run_process(async {

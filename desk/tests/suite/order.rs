@@ -1,4 +1,4 @@
-//! Instructions about one reference or one proposal keep their order.
+//! Tests that instructions with the same reference or proposal run in request order.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, pay, propose, texts};
 
-/// On several threads, where tasks overtake each other.
+/// Runs a test with a desk on a multi-threaded runtime, where tasks can overtake each other.
 fn with_busy_desk(test: impl AsyncFnOnce(TestDesk)) {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();

@@ -1,4 +1,5 @@
-//! What the page guards, and what it costs. Its looks and clicks are tested in a browser (`desk/tests/browser`).
+//! Tests of the web UI's access control and resource use. Appearance and interaction are tested in a browser
+//! (`desk/tests/browser`).
 
 use axum::body::Body;
 use axum::http::Request;
@@ -149,7 +150,7 @@ fn a_file_settles_only_what_its_check_has_shown() {
         let file = "reference,payer,payee,amount\nP-1,alice,bob,1 USD\nP-2,alice,carol,10 USD\n";
         let dropped = visit(&desk, "/files", &signed_in, Some(file)).await;
         let path = dropped.headers()["location"].to_str().unwrap();
-        // the stream of updates ends with the pass
+        // The update stream ends when the file's run does.
         let end = async || text(visit(&desk, path, &[signed_in[0], ("accept", "text/event-stream")], None).await).await;
         assert!(end().await.contains("checked, not settled"));
         desk.post_ok("parties", json!({ "name": "carol" })).await;
@@ -168,7 +169,7 @@ fn the_page_warns_where_neither_ledger_nor_journal_remembers() {
             first.settle(pay(reference, "1.00 USD")).await;
         }
         ledger.prune_history();
-        // only this makes the ledger say that it has forgotten something
+        // The test ledger reports pruned references only after this call.
         ledger.forget(&ledger::TransactionId::from_bytes([0; 32]), ledger.log_time());
         let second = TestDesk::open(ledger, folder, "second").await;
         for (desk, reference, warns) in [(first, "F", false), (second, "S", true)] {

@@ -1,4 +1,4 @@
-//! The screens of the settlement day, used as a person does: a form, its review, and the review's button.
+//! Tests of the screens for queued instructions, driven as a user would: submit a form, read the review and confirm.
 
 use serde_json::{Value, json};
 

@@ -1,17 +1,17 @@
-//! A form changes nothing; the button of its review does.
+//! Tests that a form takes effect only when its review screen is confirmed.
 
 use serde_json::json;
 
 use crate::fixture::{TestDesk, changed, propose, swap, texts, with_desk};
 use crate::page::{cookie, text, visit};
 
-/// The status, and the markup.
+/// Requests a screen, or submits a form, and returns the HTTP status and the HTML.
 pub(crate) async fn screen(desk: &TestDesk, path: &str, form: Option<&str>) -> (u16, String) {
     let answer = visit(desk, path, &[("cookie", &cookie(desk, &desk.token).await)], form).await;
     (answer.status().as_u16(), text(answer).await)
 }
 
-/// What a person reads.
+/// Returns the text of an HTML document without its tags.
 pub(crate) fn words(markup: &str) -> String {
     markup.split('<').filter_map(|tag| Some(tag.split_once('>')?.1)).collect()
 }

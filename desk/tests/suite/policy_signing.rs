@@ -1,4 +1,4 @@
-//! A party with a 2-of-2 policy whose keys are kept elsewhere.
+//! Tests of a party that signs externally under a 2-of-2 signing policy.
 
 use client::testkit::LocalLedger;
 use client::{Key, KeySigner};
@@ -30,7 +30,7 @@ async fn set_policy(ledger: &LocalLedger, (founding, other): &(Key, P256Key)) {
     apply(ledger, change, &[founding, other]).await;
 }
 
-/// Both keys' signatures, with that of P-256 in DER.
+/// Signs a prepared message with both keys, encoding the P-256 signature in DER.
 fn sign(prepared: &Value, (first, second): &(Key, P256Key)) -> [Value; 2] {
     let message = hex::decode(prepared["message"].as_str().unwrap()).unwrap().try_into().unwrap();
     let raw = hex::encode(second.sign(&message).as_bytes());

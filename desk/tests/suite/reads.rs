@@ -1,4 +1,4 @@
-//! Lists and events.
+//! Tests of settlement lists and event streams.
 
 use axum::response::Response;
 use client::testkit::LocalLedger;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, pay, propose, run_process, texts, with_desk};
 
-/// The references on all pages.
+/// Lists settlements page by page and returns all their references.
 pub(crate) async fn listed(desk: &TestDesk, query: &str) -> Vec<String> {
     let (mut references, mut after) = (Vec::new(), String::new());
     loop {
@@ -18,7 +18,7 @@ pub(crate) async fn listed(desk: &TestDesk, query: &str) -> Vec<String> {
     }
 }
 
-/// The ids and the data of this many events. The one that begins a stream has no data.
+/// Reads `count` server-sent events and returns their ids and data. The first event of a stream has no data.
 pub(crate) async fn events(stream: &mut Response, count: usize) -> Vec<(String, Value)> {
     let mut events = Vec::new();
     while events.len() < count {

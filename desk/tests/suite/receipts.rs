@@ -1,4 +1,4 @@
-//! What a desk hands out verifies offline, and stops verifying once any statement of it is changed.
+//! Tests that a desk's receipts and proofs verify offline, and that tampering with any field is detected.
 
 use client::testkit::LocalLedger;
 use client::verdict::{FixedKeys, InvalidFile, ProofVerdict, ReceiptFile, VerifiedFile, verify_proof};
@@ -31,7 +31,7 @@ async fn settle_in_every_way(desk: &TestDesk) -> [(&'static str, ProofVerdict); 
     ]
 }
 
-/// The pointers to all texts and numbers.
+/// Returns the JSON pointers of all scalar values in `value`.
 fn leaves(value: &Value, at: &str) -> Vec<String> {
     match value {
         Value::Object(members) => members.iter().flat_map(|(name, it)| leaves(it, &format!("{at}/{name}"))).collect(),
@@ -70,7 +70,7 @@ fn a_changed_statement_of_a_receipt_is_refused_or_named_as_unchecked() {
                     .map_or(json!(9_000_000), |text| json!(format!("9{}", &text[1..]).replace(text, "8")));
                 let text = value.as_str().unwrap_or("no text").to_owned();
                 if let Ok(file) = verified(ledger, &forged, &book) {
-                    // a name that occurs once
+                    // A party name that occurs only once cannot be cross-checked.
                     let is_the_desks_word = pointer.ends_with("/receiver");
                     assert!(is_the_desks_word && file.unchecked.concat().contains(&text), "{reference}: {pointer}");
                 }

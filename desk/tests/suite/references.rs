@@ -1,4 +1,5 @@
-//! What people cannot tell apart is one reference, and what is stored is shown as it is.
+//! Tests that references that look identical are treated as the same, and that stored references are returned
+//! unchanged.
 
 use std::path::Path;
 
@@ -11,7 +12,8 @@ use crate::fixture::{TestDesk, accept, answer, pay, propose, texts, with_desk};
 
 const TURNED: &str = "INV-\u{202e}1234-X";
 
-/// Alice with the SDK, which stores any reference that the ledger takes. So did earlier releases.
+/// Opens Alice's account through the SDK, which, like earlier desk releases, stores any reference that the ledger
+/// accepts.
 async fn alice(ledger: &LocalLedger, folder: &Path, reference: &str) -> (Account, [Leg; 2]) {
     let [alice, bob] = ["alice", "bob"].map(|name| Key::load(&folder.join(format!("keys/{name}.key"))).unwrap());
     let leg = |payer: &Key, receiver: &Key, symbol: &str, units| Leg {
@@ -87,7 +89,7 @@ fn what_is_stored_in_another_form_does_not_settle_again() {
             assert_eq!(desk.refusal(pay(alike, "1.00 USD")).await, 419);
             assert_eq!(found(&desk, alike).await["reference"], "INV-2\u{a0}");
         }
-        // both forms may be stored, and then each finds its own
+        // If both spellings are stored, each resolves to its own settlement.
         store_payment(ledger, folder, "INV-2").await;
         store_payment(ledger, folder, "last\u{a0}").await;
         found(&desk, "last").await;

@@ -1,4 +1,4 @@
-//! What a route does not understand, it refuses.
+//! Tests that routes refuse unknown, malformed and oversized input.
 
 use std::convert::Infallible;
 

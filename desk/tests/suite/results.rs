@@ -1,4 +1,4 @@
-//! Failures and the results of files: how they are found, who sees them, and how long they last. Also the sums of a preview.
+//! Tests of the search, visibility and retention of failures and file results, and of a dry run's totals.
 
 use std::time::Duration;
 
@@ -165,7 +165,7 @@ fn a_confined_token_sees_only_what_was_sent_within_its_sight() {
             results(&alice, "", "reference,payer,payee,amount,currency\nA,alice,bob,5000.00,USD\n").await,
             ["400"]
         );
-        // under Alice's reference, and it does not take the place of her failure
+        // Bob's failure uses Alice's reference, but must not replace her failure.
         assert!(bob.refusal(pay("A", "1 USD")).await.is_number());
         desk.refusal(pay("Of the operator", "7000 USD")).await;
         let senders = async |desk: &TestDesk| texts(&desk.get("failures").await["failures"], "/sender");
@@ -187,7 +187,7 @@ fn a_confined_token_sees_only_what_was_sent_within_its_sight() {
 fn results_of_a_later_program_are_refused() {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     run_process(async { drop(TestDesk::funded(&ledger, folder.path()).await) });
-    // SQLite keeps the version in these four bytes of the header
+    // SQLite stores `user_version` in these four bytes of the header.
     let path = folder.path().join("first/results.sqlite");
     let mut bytes = std::fs::read(&path).unwrap();
     assert_eq!(bytes[60..64], [0, 0, 0, 1]);

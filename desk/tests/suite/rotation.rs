@@ -36,7 +36,7 @@ pub(crate) async fn apply(
     change
 }
 
-/// Replaces Alice's key with one in this file. Returns her new party file, which the desk does not have yet.
+/// Rotates Alice's key to a new key in `key_file`. Returns her updated party file, which the desk does not have yet.
 async fn rotate_elsewhere(ledger: &LocalLedger, folder: &Path, key_file: &str) -> PartyFile {
     let (founding, new) =
         (folder.join("keys/alice.key"), Key::from_seed(*blake3::hash(key_file.as_bytes()).as_bytes()));
@@ -128,7 +128,7 @@ fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations
         let refused = fresh.post("settlements", pay("H", "1 USD")).await;
         assert!(refused["code"] == 418 && refused.to_string().contains("new-marker-secret"), "{refused}");
         fresh.settle(by_bob("other", "1 BOND")).await;
-        // the first desk has its own copy
+        // The first desk has its own copy of the marker secret.
         desk.settle(pay("P", "1 USD")).await;
 
         file.marker_secret = secret;
@@ -352,7 +352,7 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
             let desk = TestDesk::through(&ledger, node, options(folder, "serial")).await.unwrap();
             desk.node.forget_plans();
             let unknown = desk.get("settlements/CRASH").await.to_string();
-            // the test ledger shows all events to any valid credential, so the journal may already know
+            // The test ledger shows all events to any valid credential, so the journal may already have the outcome.
             assert!(unknown.contains("Forbidden") || (has_settled && unknown.contains("\"settled\"")), "{unknown}");
             install(folder, &file);
             until(async || desk.refusal(pay("P", "10 USD")).await.is_null()).await;

@@ -1,4 +1,4 @@
-//! Settlements are found by a part of a reference, an amount, an asset and dates, and the blotter exports what it finds.
+//! Tests of searching settlements by reference substring, amount, asset and date, and of exporting the results.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::fixture::{TestDesk, changed, pay, swap, with_desk};
 use crate::page::{cookie, text, visit};
 use crate::reads::listed;
 
-/// One settlement on each of the days from 2 January 2026 on.
+/// Settles one instruction per day, starting on 2 January 2026.
 async fn settle_week(desk: &TestDesk, ledger: &client::testkit::LocalLedger) {
     for instruction in [
         pay("INV-2026-0042", "5 USD"),

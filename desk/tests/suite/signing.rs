@@ -1,4 +1,4 @@
-//! A party whose key is kept elsewhere.
+//! Tests of a party that signs externally.
 
 use client::Key;
 use ledger::Body;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, pay, propose, texts, with_desk};
 
-/// Signs as a careful signer does: the message that it has computed from the body.
+/// Signs a prepared transaction after recomputing its message from the body, as a careful signer would.
 pub(crate) fn signed(prepared: &Value, key: &Key) -> Value {
     let body: Body = borsh::from_slice(&hex::decode(prepared["body"].as_str().unwrap()).unwrap()).unwrap();
     assert_eq!(prepared["message"], hex::encode(body.signed_message()));

@@ -1,4 +1,4 @@
-//! Statements have every movement, add up, end with what the ledger holds, and say what they lack.
+//! Tests that statements include every movement, reconcile with the ledger's balances, and report gaps.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::page::{cookie, text, visit};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// A statement that adds up.
+/// Fetches a statement and checks that each opening balance plus its movements equals the closing balance.
 async fn statement(desk: &TestDesk, party: &str, query: &str) -> Value {
     let statement = desk.get(&format!("parties/{party}/statement?{query}")).await;
     assert!(statement.get("code").is_none(), "{statement}");
@@ -38,7 +38,7 @@ async fn statement(desk: &TestDesk, party: &str, query: &str) -> Value {
     statement
 }
 
-/// All movements of a party in words, after checking that they end with what the ledger holds.
+/// Returns a summary of each of a party's movements, after checking that the closing balances match the ledger.
 async fn movements(desk: &TestDesk, party: &str) -> Vec<String> {
     let path = format!("parties/{party}/balances");
     assert_eq!(desk.get(&format!("{path}?at=2200-01-01")).await, desk.get(&path).await);
@@ -58,7 +58,7 @@ fn key(folder: &Path, name: &str) -> Key {
     Key::load(&folder.join(format!("keys/{name}.key"))).unwrap()
 }
 
-/// Alice pays a stranger with her own wallet, past the desk and without a reference. Returns the batch.
+/// Pays an unrelated party from Alice's wallet, without the desk or a reference. Returns the batch number.
 async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, minor_units: i128) -> u64 {
     let (client, alice) = (ledger.client(), key(folder, "alice"));
     let dollars = AssetType { issuer: alice.party(), symbol: "USD".parse().unwrap() };
@@ -293,7 +293,7 @@ fn what_was_pruned_unread_is_a_gap_with_its_sum_and_no_statement_ends_inside_it(
 
         let new = TestDesk::open(&ledger, folder.path(), "second").await;
         assert_eq!(movements(&new, "alice").await, ["gap 997.00 USD", "transfer -4.00 USD"]);
-        // a key that the desk makes has no past
+        // A key that the desk generates has no earlier history, so its statement has no gap.
         new.post_ok("parties", json!({ "name": "carol" })).await;
         assert_eq!(statement(&new, "carol", "").await.get("gaps"), None);
     });

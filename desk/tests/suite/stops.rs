@@ -1,4 +1,5 @@
-//! Holds, cancellations and approvals across desks with the same keys. The day simulation adds copies, restores and races.
+//! Tests of holds, cancellations and approvals across desks with the same keys. The day simulation also covers copied
+//! desks, restores and races.
 
 use serde_json::{Value, json};
 
@@ -100,7 +101,7 @@ fn a_hold_in_a_file_is_shared_or_says_that_it_is_local() {
         assert_eq!(reports(&desk, "keep=true", &file("hold")).await[0]["local_only"], Value::Null);
         assert_eq!(other.refusal(pay("P-1", "10 USD")).await, 419);
 
-        // repeats add no history, and do not turn a manual hold into one that a file can release
+        // Repeating a hold adds no history, and does not let a file release a manual hold.
         let history = desk.change("P-1/hold").await["history"].clone();
         desk.change("P-1/hold").await;
         for status in ["hold", "new"] {

@@ -1,4 +1,5 @@
-//! A database of instructions in format 1, with every kind of hold, and the responses of the desk that wrote it.
+//! Tests that a format 1 instruction database, with every kind of hold, gives the same responses as the desk that wrote
+//! it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -9,7 +9,7 @@ use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_proce
 use crate::once::crash_during;
 use crate::page::{cookie, text, visit};
 
-/// The same trade, as Bob states it.
+/// Builds the standard test swap as submitted from Bob's side.
 fn reversed(reference: &str) -> Value {
     changed(&accept(reference), json!({ "action": "swap" }))
 }
@@ -78,7 +78,7 @@ fn a_trade_settles_once_whichever_way_and_side_it_comes_from() {
 fn two_desks_that_get_the_two_sides_at_once_settle_each_trade_once() {
     with_desk(async |one, ledger, folder| {
         let other = TestDesk::open(ledger, folder, "second").await;
-        // together they take all of Bob's bonds, so the slower desk also runs short
+        // The swaps take all of Bob's bonds, so the slower desk also sees insufficient funds.
         let all = |side: fn(&str) -> Value, cash: &str, bonds: &str| -> Value {
             (0..50)
                 .map(|number| changed(&side(&format!("T-{number}")), json!({ cash: "1 USD", bonds: "1 BOND" })))
@@ -174,7 +174,7 @@ fn a_dry_run_foretells_swaps_among_other_instructions() {
 fn a_file_swaps_what_is_new_and_finishes_what_is_proposed() {
     with_desk(async |desk, ledger, folder| {
         let (alice, bob) = (firm(ledger, folder, "alice").await, firm(ledger, folder, "bob").await);
-        // as an earlier release left them: settled in two steps, and proposed by either side
+        // Set up trades as an earlier release left them: one settled in two steps, and one proposed by each side.
         assert_eq!(results(&alice, "", &blotter("buy", "bob", [1, 2])).await, ["open"; 2]);
         assert_eq!(results(&bob, "", &blotter("sell", "alice", [1, 3])).await, ["settled", "open"]);
         let file = blotter("buy", "bob", 1..=4);

@@ -39,7 +39,7 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
             assert!(page.contains(part) && !page.contains("--node-key"), "{part}: {page}");
         }
 
-        // the same name and key, and another history
+        // A fork: a ledger with the same name and key but a different history.
         let fork = LocalLedger::new("desk");
         let bank = Account::open(&fork.client(), Key::from_seed([1; 32])).await.unwrap();
         for _ in 0..12 {

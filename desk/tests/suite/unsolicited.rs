@@ -1,4 +1,4 @@
-//! A party that signs externally can spend its funds, however it has received them.
+//! Tests that a party that signs externally can spend its funds however fragmented they are.
 
 use client::Key;
 use client::testkit::LocalLedger;

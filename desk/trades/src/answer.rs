@@ -1,4 +1,4 @@
-//! The answer to a file: what became of each line, as a file of the same kind.
+//! Writes the response to a trade file, with each line's outcome, in the same kind of format as the input.
 
 use std::io::{Read, Seek, Write};
 
@@ -9,7 +9,7 @@ use crate::outcome::LineOutcome;
 use crate::review::{FileItems, FileReview};
 
 impl FileReview {
-    /// The answer's media type, with its charset.
+    /// Returns the response file's media type, including the charset for CSV.
     #[must_use]
     pub fn media_type(&self) -> String {
         match self.layout {
@@ -18,16 +18,14 @@ impl FileReview {
         }
     }
 
-    /// The answer's extension, without a point.
+    /// Returns the response file's extension, without the dot.
     #[must_use]
     pub const fn extension(&self) -> &'static str {
         if self.layout.is_some() { "csv" } else { "xml" }
     }
 
-    /// Begins the answer. It reads the file once more, so that no line has to be kept.
-    ///
-    /// # Errors
-    /// If the source fails.
+    /// Creates a writer for the response file. The writer reads the source again, so that no line has to be held in
+    /// memory.
     pub fn answer<R: Read + Seek>(&self, source: R) -> Result<AnswerWriter<R>, UnreadableFile> {
         let start = match self.layout {
             Some(_) if self.form.has_byte_order_mark => "\u{feff}",
@@ -38,20 +36,17 @@ impl FileReview {
     }
 }
 
-/// Writes an answer. It takes one outcome for each line, in the order of the lines.
+/// Writes a response file, given one outcome per line in file order.
 #[derive(Debug)]
 pub struct AnswerWriter<R> {
     items: FileItems<R>,
     review: FileReview,
-    /// What is not yet written.
+    /// Buffered text that has not been written yet.
     text: String,
 }
 
 impl<R: Read> AnswerWriter<R> {
     /// Writes the next line with its outcome, and the titles and empty rows before it.
-    ///
-    /// # Errors
-    /// If the source or the output fails.
     pub fn line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
         while self.copy_next(Some(outcome))? == Some(CopiedItem::Other) {
             self.flush(output)?;
@@ -59,10 +54,8 @@ impl<R: Read> AnswerWriter<R> {
         self.flush(output)
     }
 
-    /// Writes the rest. Rows that got no outcome have empty results, and such messages get no answer.
-    ///
-    /// # Errors
-    /// If the source or the output fails.
+    /// Writes the rest of the response. Rows without an outcome have empty result cells, and messages without an
+    /// outcome are omitted.
     pub fn finish(mut self, output: &mut impl Write) -> Result<(), UnreadableFile> {
         while self.copy_next(None)?.is_some() {
             self.flush(output)?;

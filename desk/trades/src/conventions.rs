@@ -1,7 +1,8 @@
-//! What a single value leaves open: the decimal mark, the order of day and month, and whose file it is.
+//! Infers the file-wide conventions that a single value cannot determine: the decimal mark, the date order and the
+//! acting party.
 //!
-//! The review reads every value once, and learns from those that have only one reading. A convention counts as proved if some
-//! value shows it, and none shows the opposite.
+//! The review reads every value once and collects evidence from the unambiguous values. A convention is established if
+//! at least one value supports it and none contradicts it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +13,7 @@ use crate::fault::{LineFault, quoted};
 use crate::mapping::{FileMapping, KnownNames, NamedMapping};
 use crate::number;
 
-/// How many parties a question offers.
+/// The maximum number of parties offered when asking which party a file is for.
 const OWNERS_OFFERED_MAX: usize = 20;
 
 /// The time zone in which timestamps become business dates.
@@ -21,34 +22,34 @@ pub trait BusinessZone: std::fmt::Debug + Send + Sync {
     fn day_at(&self, unix_millis: u64) -> CalendarDay;
 }
 
-/// What the reader of a file knows beforehand.
+/// The options and context for interpreting a trade file.
 #[derive(Debug, Clone)]
 pub struct ReadingOptions {
-    /// Later settlement dates are not due.
+    /// The current business date. Lines with a later settlement date are not yet due.
     pub today: CalendarDay,
     /// The zone of `today`. `None` is UTC.
     pub zone: Option<Arc<dyn BusinessZone>>,
-    /// `None` leaves it to the file.
+    /// The decimal mark, or `None` to infer it from the file.
     pub decimal_mark: Option<DecimalMark>,
-    /// `None` leaves it to the file.
+    /// The order of day and month, or `None` to infer it from the file.
     pub date_order: Option<DateOrder>,
-    /// The parties whose file it may be. A line that names no party of its own needs exactly one.
+    /// The parties that the file may be for. There must be exactly one if any line does not name its own party.
     pub owners: Vec<String>,
-    /// Answers for this file. They come before those of a saved mapping.
+    /// The mapping options given for this file, which take precedence over a saved mapping.
     pub answers: FileMapping,
-    /// The saved mapping that was asked for.
+    /// The saved mapping that the caller selected by name.
     pub mapping: Option<NamedMapping>,
-    /// Without that one, the one of these counts that was saved for the file's header.
+    /// All saved mappings. If `mapping` is `None`, the mapping saved for the file's header is used.
     pub saved: Vec<NamedMapping>,
-    /// By which parties and assets are recognised in columns that are not read.
+    /// The known names, used to detect parties and assets in unmapped columns.
     pub names: Option<Arc<dyn KnownNames>>,
-    /// Whether the lines are going to be kept. Then a row may amend, may have a priority and a last day, and speaks only for its own
-    /// party unless it names buyer and seller or is a swap.
+    /// Whether the lines will be queued. A queued row may be an amendment and may have a priority and a last day. It
+    /// acts only for its own party, unless it names both buyer and seller or is a swap.
     pub is_kept: bool,
 }
 
 impl ReadingOptions {
-    /// Leaves everything to the file.
+    /// Creates options that infer every convention from the file.
     #[must_use]
     pub fn new(today: CalendarDay, owners: Vec<String>) -> Self {
         let (answers, saved) = (FileMapping::default(), Vec::new());
@@ -67,16 +68,16 @@ impl ReadingOptions {
     }
 }
 
-/// What stands before the decimals.
+/// The character that separates a number's integer and fractional parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecimalMark {
-    /// 1,000.50
+    /// A decimal point, as in 1,000.50.
     Point,
-    /// 1.000,50
+    /// A decimal comma, as in 1.000,50.
     Comma,
 }
 
-/// What comes first in a date that ends with the year.
+/// The order of day and month in a date that ends with the year.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateOrder {
     /// 03/04/2027 is in April.
@@ -109,34 +110,34 @@ impl FromStr for DateOrder {
     }
 }
 
-/// What an option has to decide, with the first place in the file where it matters.
+/// An ambiguity that the caller must resolve with an option, and its first occurrence in the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileQuestion {
-    /// Its line, from 1.
+    /// The one-based number of the line with the ambiguity.
     pub line: u64,
-    /// Its column.
+    /// The heading of the column with the ambiguity.
     pub column: String,
-    /// As it is written. Empty if the question is whose file it is.
+    /// The ambiguous value as written. Empty if the question is which party the file is for.
     pub value: String,
-    /// What is in doubt, unless it is a value with two readings or whose file it is.
+    /// A description of the ambiguity. `None` for the standard questions about a value or the acting party.
     pub doubt: Option<String>,
-    /// `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
+    /// The option that resolves the ambiguity: `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
     pub option: &'static str,
-    /// What it can mean.
+    /// The possible interpretations.
     pub readings: Vec<QuestionReading>,
 }
 
-/// One answer to a question.
+/// One possible interpretation of an ambiguous part of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuestionReading {
-    /// The value of the option.
+    /// The option value that selects this interpretation.
     pub answer: String,
-    /// What the file's value then means.
+    /// The meaning of the file's value under this interpretation.
     pub meaning: String,
 }
 
 impl FileQuestion {
-    /// Each reading is an answer and what it means.
+    /// Creates a question from a description and `(option value, meaning)` pairs.
     pub(crate) fn about(
         line: u64,
         option: &'static str,
@@ -147,7 +148,7 @@ impl FileQuestion {
         Self { line, column: String::new(), value: String::new(), doubt: Some(doubt), option, readings }
     }
 
-    /// The question without its readings.
+    /// Describes the ambiguity, without listing the interpretations.
     #[must_use]
     pub fn subject(&self) -> String {
         if let Some(doubt) = &self.doubt {
@@ -187,7 +188,7 @@ impl LocatedValue<'_> {
         LineFault::new(self.column, format!("{} {why}", quoted(self.text)))
     }
 
-    /// A number above zero that a sheet has stored as one.
+    /// Parses a positive number from a numeric spreadsheet cell.
     pub(crate) fn exact_number(&self) -> Result<String, LineFault> {
         self.check_sign()?;
         self.above_zero(number::with_mark(self.text, '.').ok_or_else(|| self.fault("is not a number"))?)
@@ -205,15 +206,15 @@ impl LocatedValue<'_> {
     }
 }
 
-/// One convention with two alternatives.
+/// The evidence for a choice between two conventions, such as decimal point and decimal comma.
 #[derive(Debug, Clone)]
 struct Convention {
     option: &'static str,
     answers: [&'static str; 2],
     stated: Option<usize>,
-    /// Whether it was stated for another file.
+    /// Whether the stated choice comes from a saved mapping instead of this file's options.
     is_saved: bool,
-    /// For each alternative, whether a value fits only that one.
+    /// For each alternative, whether some value in the file is valid only under that alternative.
     evidence: [bool; 2],
     first_ambiguous: Option<FileQuestion>,
 }
@@ -239,7 +240,8 @@ impl Convention {
         }
     }
 
-    /// While the convention is undecided, the result is provisional: the review then ends with a question.
+    /// Selects a value's interpretation. While the convention is undecided, the result is provisional and the review
+    /// ends with a question.
     fn choose<T: PartialEq + Clone>(
         &mut self,
         value: LocatedValue<'_>,
@@ -267,7 +269,7 @@ impl Convention {
         readings[chosen].clone().ok_or_else(contradiction)
     }
 
-    /// The reading that is decided. If there is none such, all.
+    /// Returns the interpretation under the decided convention, or all valid interpretations if there is none.
     fn possible<T: Clone>(&self, readings: &[Option<T>; 2]) -> Vec<T> {
         let decided = self.decided().and_then(|decided| readings[decided].clone());
         decided.map_or_else(|| readings.iter().flatten().cloned().collect(), |only| vec![only])
@@ -288,7 +290,7 @@ impl Convention {
     }
 }
 
-/// What is known of a file's conventions.
+/// The conventions of a file, as stated or inferred so far.
 #[derive(Debug, Clone)]
 pub(crate) struct Conventions {
     pub(crate) today: CalendarDay,
@@ -320,23 +322,24 @@ impl Conventions {
         self.zone.as_ref().map_or_else(|| CalendarDay::at(unix_millis), |zone| zone.day_at(unix_millis))
     }
 
-    /// What `given` does not state comes from a saved mapping, and counts only as long as the file does not contradict it.
+    /// Marks the conventions absent from `overrides` as coming from a saved mapping, so that they apply only while the
+    /// file does not contradict them.
     pub(crate) const fn doubt_saved(&mut self, given: &FileMapping) {
         self.decimal_mark.is_saved = given.decimal_mark.is_none();
         self.date_order.is_saved = given.date_order.is_none();
     }
 
-    /// Learns from a number that may not be needed itself.
+    /// Records a number as evidence of the decimal mark, even if its value is not needed.
     pub(crate) fn learn_number(&mut self, text: &str) {
         self.decimal_mark.learn(&['.', ','].map(|mark| number::with_mark(text, mark)));
     }
 
-    /// Learns from a date that may not be needed itself.
+    /// Records a date as evidence of the date order, even if its value is not needed.
     pub(crate) fn learn_date(&mut self, text: &str) {
         self.date_order.learn(&date::readings(text, self.today).unwrap_or_default());
     }
 
-    /// A number above zero, with a decimal point if it has decimals.
+    /// Parses a positive number and normalises it to use a decimal point.
     pub(crate) fn number(&mut self, value: LocatedValue<'_>) -> Result<String, LineFault> {
         if let Some(damage) = number::damage(value.text) {
             return Err(value.fault(damage));
@@ -346,17 +349,17 @@ impl Conventions {
         if readings == [None, None] {
             return Err(value.fault("is not a number"));
         }
-        // 1.500 would be as doubtful in the question as in the file
+        // Drop trailing zeros, because 1.500 would be as ambiguous in the question as in the file.
         let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
         value.above_zero(self.decimal_mark.choose(value, &readings, meaning)?)
     }
 
-    /// What a text may be as a number. Nothing is learnt or asked.
+    /// Returns the numbers that `text` could mean, without recording evidence or raising a question.
     pub(crate) fn possible_numbers(&self, text: &str) -> Vec<String> {
         self.decimal_mark.possible(&['.', ','].map(|mark| number::with_mark(text, mark)))
     }
 
-    /// What a text may be as a date. Nothing is learnt or asked.
+    /// Returns the dates that `text` could mean, without recording evidence or raising a question.
     pub(crate) fn possible_days(&self, text: &str) -> Vec<CalendarDay> {
         let has_digit = text.contains(|character: char| character.is_ascii_digit());
         let readings = if has_digit && !date::is_time(text) { date::readings(text, self.today).ok() } else { None };
@@ -376,7 +379,7 @@ impl Conventions {
         self.date_order.choose(value, &readings, |day| day.in_words())
     }
 
-    /// The party of a line that names none.
+    /// Returns the acting party for a line that does not name one.
     pub(crate) fn owner(&mut self, line: u64) -> Result<String, LineFault> {
         self.first_without_party.get_or_insert(line);
         self.owners.first().cloned().ok_or_else(|| LineFault::new("party", "is missing"))

@@ -1,25 +1,26 @@
-//! Writes CSV that a spreadsheet opens as it is meant: no text becomes a formula, and every letter keeps its encoding.
+//! Writes CSV that is safe to open in a spreadsheet: text is never evaluated as a formula, and non-ASCII characters are
+//! decoded correctly.
 
 use crate::table::escape_formulas;
 
 /// A cell of a row.
 #[derive(Debug, Clone, Copy)]
 pub enum CsvCell<'a> {
-    /// Text that anybody may have written.
+    /// Untrusted text, which is escaped so that it cannot become a formula.
     Text(&'a str),
-    /// A decimal number, perhaps with a minus. Anything else is written as text.
+    /// A decimal number with an optional minus sign. Any other content is written as text.
     Number(&'a str),
 }
 
-/// A table with commas, in UTF-8.
+/// Builds a comma-separated UTF-8 file in memory.
 #[derive(Debug)]
 pub struct CsvWriter(String);
 
 impl CsvWriter {
-    /// The media type of what it writes.
+    /// The media type of the CSV output.
     pub const MEDIA_TYPE: &str = "text/csv; charset=utf-8";
 
-    /// A table with this header.
+    /// Creates a writer and writes the header row.
     #[must_use]
     pub fn new(headings: &[&str]) -> Self {
         let mut writer = Self(String::new());
@@ -42,7 +43,7 @@ impl CsvWriter {
         self.0 += "\r\n";
     }
 
-    /// The file. Unless it is ASCII, it has a byte order mark, without which Excel assumes another encoding.
+    /// Returns the CSV text. Non-ASCII output gets a byte order mark, without which Excel assumes another encoding.
     #[must_use]
     pub fn finish(self) -> String {
         if self.0.is_ascii() { self.0 } else { format!("\u{feff}{}", self.0) }

@@ -1,9 +1,9 @@
-//! Signs and other ways to write a currency.
+//! Recognises currency signs, codes and local names.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// Signs that stand for one currency.
+/// Currency signs that are unique to one currency, with its ISO code.
 const SIGNS: [(&str, &str); 26] = [
     ("￡", "GBP"),
     ("￦", "KRW"),
@@ -45,7 +45,7 @@ const SHARED_SIGNS: [(&str, &str); 7] = [
     ("Fr.", "CHF"),
     ("¢", ""),
 ];
-/// Hundredths, and the currency of which they are.
+/// Codes for hundredths of a currency, such as `GBX` for pence, with the currency's ISO code.
 const HUNDREDTHS: [(&str, &str); 10] = [
     ("GBp", "GBP"),
     ("GBX", "GBP"),
@@ -58,7 +58,8 @@ const HUNDREDTHS: [(&str, &str); 10] = [
     ("ILa", "ILS"),
     ("ILA", "ILS"),
 ];
-/// A currency, and its local names without dots, in lower case. Unlike a sign, such a name may also be an asset's symbol.
+/// Currency codes with their local names, in lower case and without dots. Unlike a sign, a local name may also be an
+/// asset's symbol.
 const LOCAL_NAMES: &str = "\
     AED دإ dh dhs; ALL lek lekë; AMD ֏; ARS ar$; AUD dollars; AZN ₼; BAM km; BDT ৳ tk; BGN лв; BHD دب bd; BOB bs; BYN br; CAD can$ $ca dollars; \
     CHF fr sfr franken; CNH 元 rmb; CNY 元 rmb cn¥ yuan; CRC ₡; CZK kč; DKK kr dkr; DOP rd$; DZD دج; EGP جم e£; EUR euro euros; GBP pounds; \
@@ -66,7 +67,7 @@ const LOCAL_NAMES: &str = "\
     KZT ₸ тг; LAK ₭; LKR rs ₨ රු; MAD دم dh; MDL lei; MKD ден; MNT ₮; MOP mop$; MUR rs ₨; MYR rm; NOK kr nkr; NPR rs ₨ रु; OMR رع; PAB b/; PEN s/; \
     PKR rs ₨; PLN zł zl; PYG ₲ gs; QAR رق qr; RON lei; RSD рсд дин din; RUB руб р; SAR رس ﷼ sr; SEK kr skr; THB บาท; TND دت; TRY tl; TTD tt$; \
     TWD nt$ 元; TZS tsh; UAH грн; UGX ush; USD $us u$s dollars; UYU $u; VES bs; VND đ; XAF fcfa; XOF cfa; ZAR r";
-/// A currency whose sign is shared, and its locales as format codes name them.
+/// Currencies with a shared sign, each with the locale ids that identify it in spreadsheet format codes.
 const LOCALES: &str = "\
     USD 409 en-US 540A; CAD 1009 en-CA C0C fr-CA; AUD C09 en-AU; NZD 1409 en-NZ; SGD 1004 4809 en-SG; MXN 80A es-MX; ARS 2C0A; CLP 340A; COP 240A; \
     UYU 380A; JPY 411 ja-JP; CNY 804 zh-CN; DKK 406 da-DK; NOK 414 814 nb-NO; SEK 41D sv-SE; ISK 40F; CHF 807 100C 810; INR 439 4009; PKR 420; ZAR 1C09 436";
@@ -80,7 +81,7 @@ pub(crate) const fn is_sign(character: char) -> bool {
     )
 }
 
-/// The currency of a sign that has only one. Other names stay as they are.
+/// Returns the ISO code for an unambiguous currency sign, or `name` unchanged otherwise.
 pub(crate) fn of_sign(name: &str) -> &str {
     SIGNS.iter().find(|(sign, _)| *sign == name).map_or(name, |(_, code)| code)
 }
@@ -89,12 +90,12 @@ pub(crate) fn is_shared_sign(name: &str) -> bool {
     SHARED_SIGNS.iter().any(|(sign, _)| *sign == name)
 }
 
-/// The currency of which this name means hundredths.
+/// Returns the currency for a code that denotes hundredths, such as `GBP` for `GBX`.
 pub(crate) fn of_hundredths(name: &str) -> Option<&'static str> {
     HUNDREDTHS.iter().find(|(unit, _)| *unit == name).map(|(_, code)| *code)
 }
 
-/// Whether a value is recognised as a currency, even if nothing else says that it is one.
+/// Returns whether `name` is recognisable as a currency without any other context.
 pub(crate) fn is_well_known(name: &str) -> bool {
     name.len() <= 4 && (CODES.split(' ').any(|code| code == of_sign(name)) || of_hundredths(name).is_some())
 }
@@ -109,7 +110,7 @@ pub(crate) fn agrees(name: &str, asset: &str) -> bool {
     }
 }
 
-/// The currencies that are written so in their countries.
+/// Returns the codes of the currencies that have this local name.
 pub(crate) fn of_local_name(name: &str) -> Vec<&'static str> {
     static CURRENCIES: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
         let mut all = BTreeMap::<_, Vec<_>>::new();

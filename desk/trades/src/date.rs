@@ -1,4 +1,4 @@
-//! Dates as people type them.
+//! Parses dates in the formats that people commonly type.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use chrono::{DateTime, Datelike, NaiveDate};
 
 use crate::number::is_digits;
 
-/// Each month in English, and then how its names begin in German, French, Spanish, Italian and Dutch.
+/// Each month's English name, with the prefixes of its names in English, German, French, Spanish, Italian and Dutch.
 const MONTHS: [(&str, &[&str]); 12] = [
     ("January", &["jan", "jän", "ene", "gen"]),
     ("February", &["feb", "fév", "fev"]),
@@ -21,7 +21,7 @@ const MONTHS: [(&str, &[&str]); 12] = [
     ("November", &["nov"]),
     ("December", &["dec", "dez", "déc", "dic"]),
 ];
-/// Words that add nothing to a date. A weekday is recognised by its first three letters.
+/// Words that are ignored in a date. Weekdays, recognised by their first three letters, are ignored too.
 const FILLERS: [&str; 8] = ["st", "nd", "rd", "th", "of", "de", "er", "the"];
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
@@ -37,7 +37,7 @@ impl CalendarDay {
         Self(time.map_or(NaiveDate::MAX, |time| time.date_naive()))
     }
 
-    /// Such as `3 April 2027`, which nobody can misread.
+    /// Formats the date unambiguously, such as `3 April 2027`.
     pub(crate) fn in_words(self) -> String {
         let month = (1..).zip(MONTHS).find(|(number, _)| *number == self.0.month()).map_or("", |(_, (name, _))| name);
         format!("{} {month} {}", self.0.day(), self.0.year())
@@ -52,7 +52,7 @@ impl CalendarDay {
         NaiveDate::from_ymd_opt(year, month.parse().ok()?, day.parse().ok()?).map(Self)
     }
 
-    /// In milliseconds since 1970.
+    /// Returns the start of the day in UTC, in milliseconds since the Unix epoch.
     pub(crate) fn start_millis(self) -> i64 {
         self.0.and_time(chrono::NaiveTime::MIN).and_utc().timestamp_millis()
     }
@@ -72,7 +72,7 @@ impl fmt::Display for CalendarDay {
     }
 }
 
-/// The date if the day comes first, and if the month does. They are equal if its form leaves no doubt.
+/// Parses a date as day-first and as month-first. The two results are equal if the format is unambiguous.
 pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<CalendarDay>; 2], &'static str> {
     let text = without_time(text).to_lowercase();
     let is_filler = |word: &&str| FILLERS.contains(word) || WEEKDAYS.iter().any(|day| word.starts_with(day));
@@ -104,12 +104,12 @@ pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<Calenda
     if found == [None; 2] { Err("is not a date: write it as 2027-04-03") } else { Ok(found) }
 }
 
-/// The day of an XML date or time. A time with a zone is an instant, in milliseconds since 1970, and has its day in UTC.
+/// Parses an XML date or date-time. For a time with a zone, returns its UTC day and the instant in Unix milliseconds.
 pub(crate) fn of_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
     let (date, rest) = text.split_at_checked("2027-04-03".len())?;
     let day = date.parse().ok().filter(|day: &NaiveDate| day.year() >= 1970).map(CalendarDay)?;
     let instant = |text: &str| u64::try_from(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()).ok();
-    // XML may write the end of a day so
+    // XML allows `24:00:00` for the end of a day.
     let end_of_day = rest.strip_prefix("T24:00:00").zip(day.0.succ_opt());
     if let Some((zone, next)) = end_of_day {
         return of_xml(&format!("{next}T00:00:00{zone}"));
@@ -122,7 +122,7 @@ pub(crate) fn of_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
     is_day.then_some((day, None))
 }
 
-/// The day that a spreadsheet counts so.
+/// Converts a spreadsheet's date serial number to a day.
 pub(crate) fn of_serial(days: u64) -> Option<CalendarDay> {
     NaiveDate::from_ymd_opt(1899, 12, 30)?.checked_add_days(chrono::Days::new(days)).map(CalendarDay)
 }
@@ -132,7 +132,7 @@ fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {
     CalendarDay::of(year, &(month + 1).to_string(), day)
 }
 
-/// Whether it begins as `9:30` does.
+/// Returns whether `text` starts with a time of day, such as `9:30`.
 pub(crate) fn is_time(text: &str) -> bool {
     text.split_once(':').is_some_and(|(hour, _)| is_digits(hour) && hour.len() <= 2)
 }

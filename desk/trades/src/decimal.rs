@@ -1,9 +1,10 @@
-//! Exact arithmetic on numbers without a sign, to compare the figures of a row.
+//! Exact unsigned decimal arithmetic, used to cross-check the figures in a row.
 
 use std::cmp::Ordering;
 use std::fmt;
 
-/// `digits` divided by ten to the power of `decimals`, which is as small as can be. `None` from a method means more than 38 digits.
+/// An unsigned decimal equal to `digits` / 10^`decimals`, without trailing fractional zeros. Methods return `None` if a
+/// result needs more than 38 digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Decimal {
     digits: u128,
@@ -17,7 +18,7 @@ impl Decimal {
         Self { digits, decimals: 0 }
     }
 
-    /// From digits, perhaps with a point.
+    /// Parses digits with an optional decimal point.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
         let fraction = fraction.trim_end_matches('0');
@@ -31,7 +32,7 @@ impl Decimal {
         (decimals <= 38).then_some(Self { digits, decimals })
     }
 
-    /// Times ten to this power.
+    /// Multiplies the number by ten to the given power.
     pub(crate) fn shifted(self, power: i64) -> Option<Self> {
         let places = u32::try_from(power.unsigned_abs()).ok()?;
         match power < 0 {
@@ -54,19 +55,20 @@ impl Decimal {
         Self::new(self.digits_with(decimals)?.abs_diff(other.digits_with(decimals)?), decimals)
     }
 
-    /// As spreadsheets round: a half goes up.
+    /// Rounds to `decimals` decimal places, with halves rounded up as in spreadsheets.
     pub(crate) fn rounded(self, decimals: u32) -> Option<Self> {
         let Some(dropped) = self.decimals.checked_sub(decimals) else { return Some(self) };
         let unit = 10_u128.checked_pow(dropped)?;
         Self::new(self.digits.checked_add(unit / 2)? / unit, decimals)
     }
 
-    /// The most that rounding has changed, if the number was rounded to its last digit, or else to this many decimals.
+    /// Returns the maximum rounding error, assuming that the number was rounded to its last digit or to `decimals_min`
+    /// decimals, whichever is finer.
     pub(crate) fn rounding_error(self, decimals_min: u32) -> Option<Self> {
         Self::new(5, self.decimals.max(decimals_min) + 1)
     }
 
-    /// Its text, with zeros up to this many decimals.
+    /// Formats the number, padded with zeros to at least `decimals` decimal places.
     pub(crate) fn with_decimals(self, decimals: u32) -> String {
         let zeros: String = (self.decimals..decimals).map(|_| '0').collect();
         format!("{self}{}{zeros}", if self.decimals == 0 && decimals > 0 { "." } else { "" })
@@ -80,7 +82,7 @@ impl Decimal {
 impl Ord for Decimal {
     fn cmp(&self, other: &Self) -> Ordering {
         let decimals = self.decimals.max(other.decimals);
-        // only the one with fewer decimals can overflow, and then it is the larger one
+        // Only the number with fewer decimals can overflow when scaled, in which case it is the larger.
         let [one, other] = [self, other].map(|it| it.digits_with(decimals).map_or((true, 0), |digits| (false, digits)));
         one.cmp(&other)
     }

@@ -1,4 +1,4 @@
-//! Finds a file that is in more than one encoding, and text that an encoding has garbled.
+//! Detects files with mixed encodings, and text garbled by an encoding conversion.
 
 use std::io::{self, Read};
 
@@ -7,11 +7,12 @@ use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use crate::fault::UnreadableFile;
 
 const CHUNK_BYTES: usize = 32 * 1024;
-/// So many units of UTF-16 in a row whose bytes are all ASCII, two of them delimiters, are no Chinese.
+/// A run of this many UTF-16 code units made only of ASCII bytes, including two delimiters, is treated as ASCII text
+/// and not Chinese.
 const ASCII_UNITS_MAX: usize = 8;
 
-/// Reads a whole file whose start says that it is in `stated`, or says nothing. Returns whether it is Unicode. If not, it is all
-/// in one legacy code page, as far as bytes can show that.
+/// Checks that a whole file has one encoding, as far as its bytes show. `stated` is the encoding that its start
+/// indicates, if any. Returns true for Unicode and false for a legacy code page.
 pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Result<bool, UnreadableFile> {
     if let Some(encoding) = stated.filter(|stated| [UTF_16LE, UTF_16BE].contains(stated)) {
         return check_utf16(source, encoding).map(|()| true);
@@ -30,7 +31,7 @@ pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Res
                 }
             }
             used += chunk.valid().len();
-            // the next bytes may complete it
+            // An invalid sequence at the end of the buffer may be completed by the next read.
             if used + chunk.invalid().len() < bytes.len() {
                 used += chunk.invalid().len();
                 legacy.get_or_insert(lines.count(u32::MAX));
@@ -61,7 +62,7 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
                     false => (0, 0),
                 };
             let was_in_pair = std::mem::replace(&mut in_pair, (0xD800..0xDC00).contains(&unit));
-            // the other byte order shows in its mark, or in its line ends
+            // The opposite byte order shows up as a swapped byte order mark or line feed.
             if was_in_pair != (0xDC00..0xE000).contains(&unit)
                 || matches!(unit, 0 | 0xFFFE | 0x0A00)
                 || (ascii_units >= ASCII_UNITS_MAX && delimiters >= 2)
@@ -74,7 +75,8 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
     if rest > 0 || in_pair { Err(fault(lines.count(u32::MAX))) } else { Ok(()) }
 }
 
-/// `take` returns how many bytes it has used, and gets the others again. Returns how many are left at the end.
+/// Feeds `source` to `consume` in chunks. `consume` returns how many bytes it used, and receives the rest again.
+/// Returns the number of bytes left at the end.
 fn each_chunk(
     mut source: impl Read,
     mut take: impl FnMut(&[u8]) -> Result<usize, UnreadableFile>,
@@ -99,7 +101,7 @@ struct LineCounter {
 }
 
 impl LineCounter {
-    /// The line of the next character, from 1.
+    /// Advances past a character and returns its one-based line number.
     fn count(&mut self, character: u32) -> u64 {
         let previous = std::mem::replace(&mut self.previous, character);
         self.ended += u64::from(previous == 0x0A || (previous == 0x0D && character != 0x0A));
@@ -113,7 +115,7 @@ fn mixed(line: u64, why: &str) -> UnreadableFile {
     ))
 }
 
-/// Whether the bytes of this character are UTF-8 by more than chance. `ß“` in Windows-1252 is valid UTF-8, too.
+/// Returns whether this character is unlikely to be valid UTF-8 by accident, as `ß“` in Windows-1252 is.
 fn is_usual(character: char) -> bool {
     let is_french_quotation = matches!(character, '\u{8800}'..='\u{883f}' | '\u{9800}'..='\u{983f}');
     matches!(character, '\u{a0}'..='\u{17f}' | '\u{218}'..='\u{21b}' | '\u{300}'..='\u{30c}' | '\u{386}'..='\u{45f}'
@@ -121,12 +123,13 @@ fn is_usual(character: char) -> bool {
         && !is_french_quotation
 }
 
-/// What UTF-8 becomes if it is read as Windows-1252.
+/// Returns the garbled text that results from decoding UTF-8 as Windows-1252.
 pub(crate) fn misread(text: &str) -> String {
     WINDOWS_1252.decode_without_bom_handling(text.as_bytes()).0.into_owned()
 }
 
-/// Why a reference may not be what its author wrote. `is_legacy` says that its file was taken for Windows-1252.
+/// Returns a reason if a reference appears to be corrupted by an encoding conversion. `is_legacy` means that its file
+/// was decoded as Windows-1252.
 pub(crate) fn damage(text: &str, is_legacy: bool) -> Option<&'static str> {
     if text.is_ascii() && !text.contains('?') {
         return None;
@@ -142,7 +145,7 @@ pub(crate) fn damage(text: &str, is_legacy: bool) -> Option<&'static str> {
     {
         return Some("is garbled by an encoding conversion: export the file again, as UTF-8");
     }
-    // where other code pages have their letters
+    // These Windows-1252 characters have byte values that other code pages use for letters.
     let is_stray = |it: &char| "‚ƒ„…†‡ˆ‰Š‹Ž‘“”•˜š›žŸ¡¢¤¥¦¨©¬®¯±³µ¶¸¹¼½¾¿×÷ðþÐÞ".contains(*it);
     let is_foreign_word = |it: &[char]| it.iter().all(|letter| !letter.is_ascii() && letter.is_alphabetic());
     let is_in_word = |it: &[char]| it.iter().any(is_stray) && it.iter().any(char::is_ascii_alphabetic);

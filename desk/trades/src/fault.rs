@@ -1,17 +1,17 @@
-//! What can be wrong with a file, and with one of its lines.
+//! Errors in a trade file as a whole and in its individual lines.
 
 use std::io;
 
-/// How much of a value a message quotes, in characters.
+/// The maximum number of characters of a value that an error message quotes.
 const QUOTED_CHARACTERS_MAX: usize = 60;
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableFile {
-    /// Its content is at fault. The text names the cause and the remedy.
+    /// The file's content is invalid. The message gives the cause and the remedy.
     #[error("{0}")]
     Content(String),
-    /// The disk has failed.
+    /// Reading or writing failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -22,13 +22,13 @@ impl UnreadableFile {
     }
 }
 
-/// Why one line is not understood. The other lines are not affected.
+/// An error in one line of a file. Other lines are not affected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
 pub struct LineFault {
     /// The column or the element, as the file names it.
     pub field: String,
-    /// What is wrong with it.
+    /// A description of the problem with the field.
     pub reason: String,
 }
 
@@ -38,14 +38,14 @@ impl LineFault {
     }
 }
 
-/// A value of the file for a message: short, and without control characters.
+/// Quotes a value for an error message, truncated and with control characters replaced by spaces.
 pub(crate) fn quoted(value: &str) -> String {
     let shown =
         value.chars().take(QUOTED_CHARACTERS_MAX).map(|character| if character.is_control() { ' ' } else { character });
     format!("\"{}\"", shown.collect::<String>())
 }
 
-/// A name such as `AB12`. Columns count from 0, and rows from 1.
+/// Returns a spreadsheet cell name such as `AB12`, for a zero-based column and a one-based row.
 pub(crate) fn cell_name(column: u64, row: u64) -> String {
     let places = std::iter::successors(Some(column), |rest| (rest / 26).checked_sub(1));
     let letters = places.filter_map(|place| ('A'..='Z').nth(usize::try_from(place % 26).ok()?));

@@ -1,12 +1,14 @@
-//! ISO 20022: reads settlement instructions (sese.023) and their cancellations (sese.020), and answers with status advices
-//! (sese.024) and confirmations (sese.025). Writes statements (semt.002 and semt.017).
+//! ISO 20022 support. Reads settlement instructions (sese.023) and cancellations (sese.020), responds with status
+//! advices (sese.024) and confirmations (sese.025), and writes statements (semt.002 and semt.017).
 //!
 //! ```text
 //! XML ─► messages ─► shape and treatments: is every element understood? ─► instruction ─► (the caller settles) ─► advice
 //! ```
-//! Invariant: each element of an instruction or a cancellation is read, is known to be harmless, or refuses the message.
+//! Invariant: every element of an instruction or cancellation is interpreted, is known to be harmless, or causes the
+//! message to be refused.
 //!
-//! Deliberately absent: checks of the order of elements, of missing ones that are not needed, and of values that are not read.
+//! Deliberately not validated: element order, the presence of elements that are not needed, and values that are not
+//! read.
 
 mod messages;
 mod treatments;

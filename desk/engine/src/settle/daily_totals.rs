@@ -1,8 +1,10 @@
-//! What each party delivers on a business date, for the daily approval threshold.
+//! Tracks the total that each party delivers on a business date, for the daily approval threshold.
 //!
-//! A total is what the journal shows for today, from any desk, plus the instructions that are queued or in flight at this one.
+//! A total is the sum of today's deliveries in the journal, from any desk, and the instructions that are queued or in
+//! flight at this desk.
 //!
-//! Invariant: a delivery is always counted. Its reservation lasts until the journal has been read past its end.
+//! Invariant: a delivery is always counted. Its reservation is removed only after the journal has been read past the
+//! point at which the delivery finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +21,7 @@ use crate::model::calendar::SettlementDate;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 use crate::model::request::QUANTITY_MAX;
 
-/// Events that are read together.
+/// The number of events read from the journal in one page.
 const PAGE_EVENTS: usize = 1_024;
 
 type Account = (Party, AssetType);
@@ -43,7 +45,7 @@ pub(crate) struct DailyTotals {
 
 #[derive(Debug, Default)]
 struct Totals {
-    /// The start of the day, and the position of the last event that is counted.
+    /// The start of the day being counted. `after` is the cursor of the last event counted.
     since: Option<LogTime>,
     after: Option<u64>,
     delivered: BTreeMap<Account, i128>,
@@ -51,7 +53,8 @@ struct Totals {
     proposed: BTreeSet<(TermsId, Party)>,
     reserved: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
     reserved_sums: BTreeMap<(Account, SettlementDate), i128>,
-    /// The reservations that have ended, each with the number of refreshes before that. `None` lasts until the next day.
+    /// The released reservations, each with the refresh count at its release. A reservation with `None` counts until
+    /// the next day.
     ended: BTreeMap<NoteId, Option<u64>>,
     refreshes: u64,
 }
@@ -66,7 +69,7 @@ impl DailyTotals {
         }
     }
 
-    /// Counts the journal's new events, if there is any threshold.
+    /// Adds the journal's new events to the totals, if a daily threshold is configured.
     pub(crate) async fn refresh(&self, rules: &DayRules) -> Result<(), Problem> {
         if rules.daily_approval_above.is_empty() {
             Ok(())
@@ -75,7 +78,8 @@ impl DailyTotals {
         }
     }
 
-    /// Reserves a delivery in place of an earlier one with its reference. Returns whether its day's total is then above the threshold.
+    /// Reserves a delivery, replacing any earlier reservation with the same reference. Returns whether the total for
+    /// the delivery's business date then exceeds the threshold.
     pub(crate) fn reserve(&self, rules: &DayRules, Delivery { reference, leg, date }: Delivery) -> bool {
         let (account, units, mut totals) =
             ((leg.payer, leg.asset), leg.quantity.min(QUANTITY_MAX).minor_units(), self.lock());
@@ -97,7 +101,7 @@ impl DailyTotals {
         total > threshold.minor_units() && !is_planted(Flaw::DailyTotalIgnored)
     }
 
-    /// Ends a reservation. If its outcome is unknown, it counts for the rest of the day.
+    /// Releases a reservation. If the delivery's outcome is unknown, the amount still counts for the rest of the day.
     pub(crate) fn release(&self, reference: NoteId, is_unknown: bool) {
         let totals = &mut *self.lock();
         if totals.reserved.contains_key(&reference) {
@@ -106,7 +110,7 @@ impl DailyTotals {
     }
 
     async fn read_events(&self) -> Result<(), Problem> {
-        // if the ledger is unreachable, its last known date counts
+        // If the ledger is unreachable, use its last known date.
         drop(self.calendar.refresh().await);
         let since = Some(self.calendar.zone().start_of(self.calendar.today()));
         let refresh = self.lock().begin_refresh(since);
@@ -143,7 +147,8 @@ impl Totals {
         self.refreshes
     }
 
-    /// A proposal counts from when its funds are locked. An offer's instruction has a reservation instead.
+    /// Adds a journal record to the totals. A proposal counts once its funds are locked. An open offer does not,
+    /// because its queued instruction has a reservation.
     fn count(&mut self, record: &SettlementRecord) {
         let (is_settled, seller) = (record.status() == SettlementStatus::Settled, OfferReference::own_of(record));
         for payer in record.legs.iter().map(|leg| leg.payer).collect::<BTreeSet<Party>>() {

@@ -1,10 +1,10 @@
-//! Keeps the meaning of an instruction's amounts while their assets get decimals.
+//! Prevents an instruction's amounts from changing meaning when an asset description adds decimals.
 //!
-//! | The asset | `1000 USD` |
+//! | State of the asset | Handling of `1000 USD` |
 //! |---|---|
-//! | has no description | is read after a linearizable read has confirmed that. Instructions that come together share one |
-//! | has never been used either | is issued only after the ledger has recorded a use, so that no description can come first and make it whole units for others |
-//! | has got decimals since | is refused, unless it repeats what settled before |
+//! | No description | Parsed after a linearizable read confirms this. Concurrent instructions share the read. |
+//! | Never used either | Issued only after a use is recorded, so a racing description cannot make it whole units. |
+//! | Decimals added since | Refused, unless the instruction repeats an earlier settlement. |
 
 use std::sync::Arc;
 
@@ -26,16 +26,16 @@ use crate::settle::direct::committed;
 use crate::settle::resolver::{Commitment, DeskOperation, Resolution, Resolver, is_recorded_as};
 use crate::settle::swap::swap_signers;
 
-/// What an instruction asks for.
+/// The result of resolving an instruction against the current asset descriptions.
 #[derive(Debug)]
 pub(crate) enum Reading {
-    /// It is to be carried out.
+    /// The instruction is ready to execute.
     Resolved(Resolution),
-    /// It has settled already, before an asset of it got decimals.
+    /// The instruction already settled, before one of its assets was given decimals.
     Repeated(Resolution, Box<SettlementRecord>),
 }
 
-/// Resolves instructions by the descriptions that the ledger has at that moment.
+/// Resolves instructions using the ledger's current asset descriptions.
 #[derive(Debug)]
 pub(crate) struct DecimalsGuard {
     client: Client,
@@ -44,7 +44,7 @@ pub(crate) struct DecimalsGuard {
     resolver: Arc<Resolver>,
     lookup: Arc<Lookup>,
     presenter: Arc<Presenter>,
-    /// One first use at a time for each issuer.
+    /// Per-issuer locks that serialise recording the first use of an asset.
     first_uses: Keyed<tokio::sync::Mutex<()>>,
 }
 
@@ -72,7 +72,7 @@ impl DecimalsGuard {
         &self.resolver
     }
 
-    /// Reads an instruction that the desk is about to carry out.
+    /// Resolves an instruction that the desk is about to execute.
     pub(crate) async fn read(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Reading, EngineError> {
         let blank = self.refresh(instruction).await?;
         match (self.resolver.resolve(instruction).await, blank) {
@@ -82,7 +82,7 @@ impl DecimalsGuard {
         }
     }
 
-    /// Reads an instruction of a dry run, which records nothing.
+    /// Resolves an instruction for a dry run, without recording anything.
     pub(crate) async fn try_out(
         &self,
         caller: &dyn Caller,
@@ -97,14 +97,15 @@ impl DecimalsGuard {
         }
     }
 
-    /// Returns an asset that the instruction delivers, if it has neither been described nor used. A swap delivers two.
+    /// Refreshes the descriptions of the instruction's assets. Returns a delivered asset that has been neither
+    /// described nor used, if any. A swap delivers both of its assets.
     async fn refresh(&self, instruction: &Instruction) -> Result<Option<AssetType>, Problem> {
         let received = self.assets.refresh(instruction.receive.as_deref()).await?;
         let delivered = self.assets.refresh(instruction.deliver.as_deref()).await?;
         Ok(delivered.or(received.filter(|_| instruction.action == InstructionAction::Swap)))
     }
 
-    /// An instruction that delivers an asset that has neither been described nor used.
+    /// Resolves an instruction that delivers an asset that has been neither described nor used.
     async fn read_first(
         &self,
         caller: &dyn Caller,
@@ -124,13 +125,13 @@ impl DecimalsGuard {
         }
         caller.may_deliver(&leg.payer, &[leg])?;
         if !matches!(commitment, Commitment::Issue(_)) {
-            // a strategy might wait for funds, which an issue could bring after a description
+            // Fail now, because a strategy might wait for funds that are only issued after the asset is described.
             let [payer, wanted, _] = self.presenter.leg_words(&leg).await?;
             let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
             return Err(EngineError::Insufficient(format!("{payer} must deliver {wanted}, but none has been issued")));
         }
         self.use_once(&signer, leg.asset).await?;
-        // a description may have come first
+        // A description may have committed before the first use.
         self.refresh(instruction).await?;
         Ok(Reading::Resolved(self.resolver.resolve(instruction).await?))
     }
@@ -146,8 +147,8 @@ impl DecimalsGuard {
         Ok(caller.may_act_for(party)?)
     }
 
-    /// Lets the ledger record a use of an asset, without moving any of it: the issuer grants itself bookkeeping treatment and revokes
-    /// it, atomically.
+    /// Records a use of an asset on the ledger without moving funds. The issuer atomically grants itself bookkeeping
+    /// treatment and revokes the grant.
     async fn use_once(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
         let lock = self.first_uses.of(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
@@ -168,7 +169,8 @@ impl DecimalsGuard {
         Ok(())
     }
 
-    /// An instruction that was refused. If that is for a missing decimal point, it may repeat one that was carried out in minor units.
+    /// Checks whether an instruction that was refused for a missing decimal point repeats an earlier settlement in
+    /// minor units. Returns the refusal otherwise.
     async fn read_repeat(
         &self,
         caller: &dyn Caller,
@@ -190,7 +192,8 @@ impl DecimalsGuard {
         };
         self.check_rights(caller, &party, &commitment)?;
         let Some(record) = self.lookup.find_now(party, &reference).await? else { return Err(refusal) };
-        // after the description, the same amount may have been written with a point, and this text be meant in whole units
+        // A settlement after the description may have been written with a decimal point, and this instruction may mean
+        // whole units.
         let is_earlier = described_at.is_some_and(|place| record.position >> 16 <= place.get());
         if is_earlier && is_recorded_as(&record, &party, &reference, &commitment) {
             let operation = DeskOperation::Referenced(reference, commitment);
@@ -206,15 +209,17 @@ impl DecimalsGuard {
         Err(EngineError::Problem(problem))
     }
 
-    /// For an instruction that is signed elsewhere: a head at which the asset that it delivers had neither been described nor used.
-    /// The transaction names it, so that [`Self::expect_same_meaning`] can tell which descriptions its signer has not known.
+    /// Returns a head at which the delivered asset was neither described nor used, for an externally signed
+    /// instruction. The transaction includes the head, so that [`Self::check_decimals_unchanged`] can detect
+    /// descriptions that the signer did not know about.
     pub(crate) async fn head_if_blank(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
         let Some(asset) = self.refresh(instruction).await? else { return Ok(None) };
         let head = self.client.position(Consistency::Linearizable).await?;
         Ok(self.assets.is_blank(&asset).await?.then_some(SeenHead { size: head.size, log_root: head.log_root }))
     }
 
-    /// Refuses a transaction that was prepared in minor units, if everybody has counted its asset in whole units since.
+    /// Refuses a transaction that was prepared in minor units if its previously unused asset has since been given
+    /// decimals.
     pub(crate) async fn expect_same_meaning(&self, prepared: &Prepared) -> Result<(), Problem> {
         let Body { seen_head: Some(seen), intent, .. } = prepared.body() else { return Ok(()) };
         let assets = match intent {
@@ -247,7 +252,7 @@ impl DecimalsGuard {
     }
 }
 
-/// The leg in which the desk delivers an asset, if the commitment states it.
+/// Returns the leg in which the desk delivers an asset, if the commitment includes that leg.
 fn delivered(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
     match commitment {
         Commitment::Pay(leg) | Commitment::Issue(leg) => Some(*leg),

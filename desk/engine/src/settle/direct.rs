@@ -12,7 +12,7 @@ use crate::history::follower::Follower;
 use crate::history::names::Names;
 use crate::model::record::EventTime;
 
-/// Signs and sends single transactions, by way of the outbox.
+/// Signs and submits individual transactions, storing each in the outbox first.
 #[derive(Debug)]
 pub struct DirectSender {
     client: Client,
@@ -39,7 +39,7 @@ impl DirectSender {
         })
     }
 
-    /// Returns the transaction's events, once the journal has them.
+    /// Signs and submits a transaction, and returns its events once they are in the journal.
     pub(crate) async fn send(
         &self,
         signer: &Arc<dyn Signer>,
@@ -72,7 +72,7 @@ impl DirectSender {
                 self.follower.until_reached(*batch).await;
                 self.outbox.drop_known(&signed.id());
             }
-            // the next process must not send or sign what was reported as not having happened
+            // After a restart, the desk must not resubmit or re-sign a transaction that it reported as failed.
             Outcome::Refused { .. } | Outcome::Rejected { rejection: Rejection::SignatureInvalid { .. }, .. } => {
                 self.outbox.withdraw(&signed.id()).await.map_err(|fault| disk_failed("outbox", fault))?
             }
@@ -93,17 +93,18 @@ impl DirectSender {
         self.send(signer, transaction).await.map(drop)
     }
 
-    /// Describes an asset, unless it has this very description.
+    /// Records an asset's description on the ledger, unless the identical description already exists.
     ///
     /// # Errors
-    /// If it has another description, the desk lacks the issuer's key, or the transaction fails.
+    /// Fails if the asset has a different description, the desk does not have the issuer's key, or the transaction
+    /// fails.
     pub async fn describe(&self, wanted: &AssetDescription) -> Result<(), EngineError> {
         let asset = wanted.asset;
         if self.client.description(&asset, Consistency::Linearizable).await?.is_none() {
             let (signer, mut transaction) = (self.names.signer(&asset.issuer)?, self.client.begin().await?);
             transaction.describe(wanted.clone());
             match self.send(&signer, transaction).await {
-                // another desk was faster
+                // Another desk described the asset first.
                 Err(EngineError::Rejected(rejection)) if matches!(*rejection, Rejection::NoteRepeated { .. }) => {}
                 sent => drop(sent?),
             }
@@ -125,7 +126,7 @@ pub(crate) fn described_otherwise(known: &AssetDescription) -> EngineError {
     ))
 }
 
-/// The record and the batch of a transaction that has happened.
+/// Returns the record and batch number of a committed transaction. Any other outcome becomes an error.
 pub(crate) fn committed(outcome: Outcome) -> Result<(OutcomeRecord, u64), EngineError> {
     match outcome {
         Outcome::Committed { record, batch } => Ok((record, batch)),

@@ -1,4 +1,4 @@
-//! Says what instructions would do, and does nothing.
+//! Previews the effect of instructions without executing them.
 //!
 //! ```text
 //! instruction ─► names, amounts, rights, what the ledger has (side by side) ─► the forecast (one after another) ─► the answer
@@ -38,9 +38,9 @@ use crate::settle::swap::swap_signers;
 
 use forecast::Forecast;
 
-/// How long each of the two steps of an instruction may wait for nodes.
+/// How long each of an instruction's two steps (lookup and forecast) may wait for nodes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Instructions of one dry run that ask the ledger together.
+/// The maximum number of instructions in one dry run that query the ledger concurrently.
 const LOOKUPS_MAX: usize = 64;
 
 /// The preview of an instruction in a dry run. Nothing was changed.
@@ -67,7 +67,7 @@ pub struct DryRunView {
     pub warnings: Vec<String>,
 }
 
-/// Begins dry runs.
+/// Creates dry runs and holds the services that they share.
 #[derive(Debug)]
 pub struct DryRuns {
     pub(crate) client: Client,
@@ -88,7 +88,7 @@ pub struct DryRuns {
 pub struct DryRun {
     request: Arc<DryRequest>,
     lookups: Arc<Semaphore>,
-    /// Each instruction hands the forecast on to the next.
+    /// Receives the forecast from the previous instruction once that instruction has been checked.
     forecast: Option<oneshot::Receiver<Forecast>>,
 }
 
@@ -96,7 +96,7 @@ pub struct DryRun {
 struct DryRequest {
     desk: Arc<DryRuns>,
     caller: Arc<dyn Caller>,
-    /// Set once the journal has all that happened before the request.
+    /// Set once the journal contains every event from before the request.
     is_current: OnceCell<()>,
 }
 
@@ -104,19 +104,19 @@ struct DryRequest {
 #[derive(Debug)]
 pub struct PendingCheck(JoinHandle<Result<DryRunView, EngineError>>);
 
-/// What the ledger has about an instruction.
+/// A resolved instruction and the ledger records that relate to it.
 #[derive(Debug)]
 struct LedgerFindings {
     party: Party,
     operation: DeskOperation,
-    /// The settlement that has its reference.
+    /// The existing settlement with the instruction's reference, if any.
     used: Option<SettlementRecord>,
-    /// The proposal that it answers.
+    /// The proposal that the instruction accepts, rejects or withdraws.
     proposal: Result<SettlementRecord, EngineError>,
 }
 
 impl DryRuns {
-    /// A dry run for the instructions of one request.
+    /// Starts a dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
         let caller = self.gate.without_approval(&caller, &[]);
         let request = Arc::new(DryRequest { desk: Arc::clone(self), caller, is_current: OnceCell::new() });
@@ -125,7 +125,7 @@ impl DryRuns {
 }
 
 impl DryRun {
-    /// Begins to check the next instruction. `index` is its place in the request.
+    /// Starts checking the next instruction, which is at `index` in the request.
     pub async fn check(&mut self, index: usize, instruction: Instruction) -> PendingCheck {
         let permit = Arc::clone(&self.lookups).acquire_owned().await;
         let (to_next, next) = oneshot::channel();
@@ -138,7 +138,7 @@ impl DryRun {
                 None => Forecast::default(),
             };
             let view = in_time(Box::pin(async { request.add(&mut forecast, index, findings?).await })).await;
-            // there may be no next instruction
+            // Sending fails if this is the last instruction.
             drop(to_next.send(forecast));
             view
         }))
@@ -149,7 +149,7 @@ impl PendingCheck {
     /// Waits until the instruction is checked.
     ///
     /// # Errors
-    /// If it would fail, or cannot be checked.
+    /// Fails if the instruction would fail or cannot be checked.
     pub async fn answer(self) -> Result<DryRunView, EngineError> {
         self.0.await.map_err(stopped)?
     }

@@ -24,7 +24,8 @@ use crate::model::caller::Caller;
 use crate::model::control::Stop;
 use crate::model::instruction::FurtherReferences;
 
-/// What immediate instructions have to know of the queued ones. It has locks of its own, so that a payment never waits for the book.
+/// Checks immediate instructions against queued instructions. The gate has its own locks, so that a payment never waits
+/// for the instruction book.
 #[derive(Debug)]
 pub(crate) struct SettlementGate {
     rules: Mutex<Arc<DayRules>>,
@@ -32,19 +33,19 @@ pub(crate) struct SettlementGate {
     lookup: Arc<Lookup>,
     pub(crate) totals: DailyTotals,
     references: Mutex<GateReferences>,
-    /// Notified when a guard is dropped that somebody may wait for.
+    /// Notified when a reference guard is dropped, to wake the tasks that wait for it.
     released: Notify,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct GateReferences {
-    /// Those of the open instructions.
+    /// The references of open queued instructions.
     pub(crate) queued: BTreeSet<NoteId>,
-    /// The cancellations that the ledger is not known to have.
+    /// The cancellations that are not yet confirmed on the ledger.
     pub(crate) cancelled: BTreeMap<NoteId, Cancellation>,
-    /// Those of immediate instructions that have ended with an unknown outcome.
+    /// The references of immediate instructions that finished with an unknown outcome.
     pub(crate) unresolved: BTreeSet<NoteId>,
-    /// The number of guards of each.
+    /// The number of active guards for each reference and guard kind.
     guards: BTreeMap<(NoteId, GuardKind), usize>,
 }
 
@@ -53,7 +54,8 @@ pub(crate) struct Cancellation {
     pub(crate) party: Party,
     pub(crate) reference: SettlementReference,
     pub(crate) by: String,
-    /// The marker for which a request waits. Without it, any marker that cancels the reference is enough.
+    /// The revision of the control marker that a request is waiting for. If `None`, any marker that cancels the
+    /// reference is enough.
     pub(crate) revision: Option<u64>,
 }
 
@@ -71,7 +73,7 @@ enum GuardKind {
     Claim,
 }
 
-/// Excludes guards of the other kind from its references.
+/// A lock on a set of references that excludes guards of the other `GuardKind`.
 #[derive(Debug)]
 pub(crate) struct ReferenceGuard {
     gate: Arc<SettlementGate>,
@@ -84,14 +86,16 @@ pub(crate) struct ReferenceGuard {
 pub(crate) struct UsedReference {
     party: Party,
     reference: SettlementReference,
-    /// The reference under which it would be stopped.
+    /// The id under which a hold, cancellation or pending approval of this reference is recorded.
     subject: NoteId,
-    /// Whether it names a trade beside the instruction's own reference. A new instruction may then replace a cancelled one.
+    /// Whether this is a trade reference given in addition to the instruction's own. If so, a new instruction may
+    /// replace a cancelled one.
     names_trade: bool,
 }
 
 impl UsedReference {
-    /// Leaves out the parties that the caller may not act for. It is refused elsewhere, and learns nothing of them here.
+    /// Lists the references that an instruction uses. Omits parties that the caller may not act for, so that nothing
+    /// about them leaks before the request is refused elsewhere.
     pub(crate) fn all_of(caller: &dyn Caller, resolution: &Resolution, further: &FurtherReferences) -> Vec<Self> {
         let all: Vec<(Party, &SettlementReference)> = match &resolution.operation {
             DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
@@ -118,7 +122,7 @@ impl UsedReference {
     }
 }
 
-/// The reference from which an immediate file has derived this one for the same instruction.
+/// Returns the original reference from which an immediately executed file derived `reference`, if any.
 fn derived_from(reference: &SettlementReference) -> Option<SettlementReference> {
     let (own, suffix) = reference.as_str().strip_suffix(')')?.rsplit_once(" (")?;
     own.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
@@ -157,7 +161,8 @@ impl SettlementGate {
         self.references.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The caller, but it may not deliver what needs an approval. What it delivers under `used` counts towards the daily totals.
+    /// Wraps the caller so that deliveries that need approval are refused. Deliveries under the references in `used`
+    /// count towards the daily totals.
     pub(crate) fn without_approval(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
@@ -181,7 +186,7 @@ impl SettlementGate {
         self.guard(&mut all, GuardKind::Flight, references)
     }
 
-    /// Keeps new immediate instructions off these references, and waits for those in flight.
+    /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
     pub(crate) async fn claim(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
         let guard = self.guard(&mut self.references(), GuardKind::Claim, references);
         if !is_planted(Flaw::InFlightPaymentIgnored) {
@@ -201,7 +206,7 @@ impl SettlementGate {
         if used.is_empty() {
             return Ok(());
         }
-        // an earlier request may have settled it
+        // On failure the outcome is unknown, because an earlier request may have settled the instruction.
         self.controls.catch_up().await.map_err(outcome_unknown)?;
         for reference in used {
             self.controls.names().expect_unblocked(&reference.party)?;
@@ -222,7 +227,8 @@ impl SettlementGate {
         Ok(stop.filter(|stop| !(used.names_trade && *stop == Stop::Cancelled)))
     }
 
-    /// The lease covers neither releases nor settlements, so a refusal needs a current journal.
+    /// Catches up with the ledger and refuses the reference if it is still stopped. The control log's lease covers
+    /// neither releases nor settlements, so a refusal needs a current journal.
     async fn refuse_if_still_stopped(&self, used: &UsedReference) -> Result<(), EngineError> {
         self.controls.renew().await.map_err(outcome_unknown)?;
         let is_repeat = self.lookup.recall(used.party, used.party, &used.reference).await?.is_some();
@@ -256,7 +262,7 @@ impl SettlementGate {
 }
 
 impl ReferenceGuard {
-    /// Ends the flight of an instruction that has passed [`SettlementGate::check`].
+    /// Marks an in-flight instruction that passed [`SettlementGate::check`] as finished.
     pub(crate) fn finish(self, is_unknown: bool) {
         self.references.iter().for_each(|it| self.gate.totals.release(*it, is_unknown));
         if is_unknown {

@@ -1,11 +1,12 @@
-//! Lets work on one subject happen in the order in which it was begun, and all other work side by side.
+//! Runs instructions that share an ordering key in arrival order, and all other instructions concurrently.
 //!
-//! A subject is a party's reference, or terms. A [`Turn`] knows its references at once, but its terms only after names and amounts
-//! are resolved. So turns that may have terms name them one after another, which takes no longer than resolving does.
+//! An ordering key is a party's reference or a terms id. A [`Ticket`] knows its references immediately, but its terms
+//! only after names and amounts are resolved. Tickets that may have terms therefore register them in sequence, which
+//! takes no longer than resolving does.
 //!
 //! Invariants:
-//! 1. A turn waits only for earlier ones, so there is no deadlock.
-//! 2. A proposal does not wait for an acceptance of it, because that waits for the proposal.
+//! 1. A ticket waits only for earlier tickets, so there is no deadlock.
+//! 2. A proposal never waits for its acceptance, because the acceptance waits for the proposal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -17,15 +18,15 @@ use tokio::sync::Semaphore;
 use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
 
-/// Ended turns without an outcome that are kept for their requests at most.
+/// The maximum number of finished tickets with an unknown outcome that are retained for their requests.
 const KEPT_MAX: usize = 32_768;
 
-/// What turns are taken on.
+/// A reference or terms id. Instructions with the same key run in arrival order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Subject([u8; 32]);
 
 impl Subject {
-    /// A party's reference, in any of the forms that people cannot tell apart.
+    /// Returns the key for a party's reference. References that look identical have the same key.
     pub(crate) fn reference(party: &Party, text: &str) -> Self {
         Self(blake3::Hasher::new().update(party.as_bytes()).update(plain_text(text).as_bytes()).finalize().into())
     }
@@ -35,13 +36,13 @@ impl Subject {
     }
 }
 
-/// The acceptances of a subject (`true`), or its other turns.
+/// Identifies one of an ordering key's two queues: acceptances (`true`) or all other tickets (`false`).
 type Lane = (Subject, bool);
 
-/// What a turn does to a subject.
+/// How an instruction uses an ordering key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SubjectUse {
-    /// Gives the reference, or proposes the terms.
+    /// The instruction introduces the reference or proposes the terms.
     Begins,
     /// Accepts the proposal.
     Accepts,
@@ -49,15 +50,15 @@ pub(crate) enum SubjectUse {
     Cancels,
 }
 
-/// An instruction that may still happen.
+/// An instruction with an unknown outcome, which may still commit.
 #[derive(Debug, Clone)]
 struct UnknownInstruction {
     instruction: Arc<Instruction>,
-    /// The request that has to learn of it, even if it comes to the subject much later.
+    /// The request that must be told of the unknown outcome, even if it next uses the ordering key much later.
     request: Weak<dyn Caller>,
 }
 
-/// The turns that have not ended, or have ended without an outcome.
+/// Orders instructions by tracking the tickets that are unfinished or that finished with an unknown outcome.
 #[derive(Debug, Default)]
 pub(crate) struct TurnOrder(Mutex<LastTurns>);
 
@@ -65,11 +66,11 @@ pub(crate) struct TurnOrder(Mutex<LastTurns>);
 struct LastTurns {
     by_subject: BTreeMap<Lane, Arc<TurnState>>,
     with_terms: Option<Arc<TurnState>>,
-    /// The ended turns in `by_subject`, oldest first.
+    /// The finished tickets that are still in `by_lane`, oldest first.
     kept: VecDeque<(Arc<TurnState>, Vec<Lane>)>,
 }
 
-/// What later turns see of a turn. The semaphores have no permits, and are closed when their event has happened.
+/// The state that a ticket shares with later tickets. Each semaphore has no permits, and is closed to signal its event.
 #[derive(Debug)]
 struct TurnState {
     named: Semaphore,
@@ -78,19 +79,21 @@ struct TurnState {
     unknown: OnceLock<UnknownInstruction>,
 }
 
-/// A place in the order. Later turns go on when it is dropped, which must not be before [`Self::wait`] has returned.
+/// An instruction's position in the execution order. Dropping the ticket lets later tickets proceed, so it must not be
+/// dropped before [`Self::wait`] returns.
 #[derive(Debug)]
 pub(crate) struct Turn {
     order: Arc<TurnOrder>,
     state: Arc<TurnState>,
     places: Vec<Lane>,
     earlier: Vec<Arc<TurnState>>,
-    /// The turn that names its terms before this one.
+    /// The ticket that must register its terms before this ticket does.
     names_after: Option<Arc<TurnState>>,
 }
 
 impl TurnOrder {
-    /// The next turn on these subjects. One that `has_terms` has to call [`Turn::name_terms`] before it waits.
+    /// Issues the next ticket for these ordering keys. If `has_terms` is set, the caller must call
+    /// [`Ticket::register_terms`] before waiting.
     pub(crate) fn enter(
         self: &Arc<Self>,
         subjects: impl IntoIterator<Item = (Subject, SubjectUse)>,
@@ -116,7 +119,8 @@ impl TurnOrder {
 }
 
 impl Turn {
-    /// Takes the turn on terms, too. Without any, those of an earlier turn on its references stand in: they are being proposed.
+    /// Adds `terms` to the ticket's ordering keys. If `terms` is `None`, uses the terms that an earlier ticket with the
+    /// same reference is proposing.
     pub(crate) async fn name_terms(&mut self, terms: Option<TermsId>, used: SubjectUse) {
         if let Some(before) = self.names_after.take() {
             drop(before.named.acquire().await);
@@ -129,8 +133,8 @@ impl Turn {
         self.state.named.close();
     }
 
-    /// Waits until the earlier turns on its subjects have ended. Returns the instructions that they left without an outcome, while
-    /// this one waited or in the same request.
+    /// Waits for the earlier tickets with the same ordering keys. Returns their instructions with an unknown outcome,
+    /// if they finished during this wait or belong to the same request.
     pub(crate) async fn wait(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
         let is_own = |unknown: &UnknownInstruction| std::ptr::addr_eq(unknown.request.as_ptr(), Arc::as_ptr(request));
         self.earlier.retain(|turn| !turn.ended.is_closed() || turn.unknown.get().is_some_and(is_own));
@@ -142,7 +146,7 @@ impl Turn {
         unknown
     }
 
-    /// Tells later turns that an instruction may still happen.
+    /// Tells later tickets that the instruction's outcome is unknown, so it may still commit.
     pub(crate) fn leave_unknown(&self, instruction: Arc<Instruction>, request: &Arc<dyn Caller>) {
         self.state.unknown.get_or_init(|| UnknownInstruction { instruction, request: Arc::downgrade(request) });
     }

@@ -22,10 +22,10 @@ use crate::model::sight::Sight;
 use crate::settle::direct::DirectSender;
 use crate::settle::resolver::ProposalName;
 
-/// How long an acceptance waits for its proposal, which may have been sent at the same moment.
+/// How long an acceptance waits for its proposal, which may have been sent concurrently.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Finds proposals, and ends them.
+/// Looks up, rejects and withdraws proposals.
 #[derive(Debug)]
 pub(crate) struct Proposals {
     client: Client,
@@ -60,7 +60,7 @@ impl Proposals {
         })
     }
 
-    /// Is held while this desk proposes or ends these terms.
+    /// Returns the lock that the desk holds while it proposes, rejects or withdraws these terms.
     pub(crate) fn lock_of(&self, terms: &TermsId) -> KeyedRef<'_, Mutex<()>> {
         self.locks.of(*terms.as_bytes())
     }
@@ -69,7 +69,7 @@ impl Proposals {
         self.client.now().plus_millis(u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The proposal that a party accepts, with one allocation for each funded leg.
+    /// Returns the proposal for `party` to accept, with one allocation for each funded leg.
     pub(crate) async fn to_accept(
         &self,
         sight: &Sight,
@@ -100,14 +100,14 @@ impl Proposals {
                 return Ok(record);
             }
             if timeout(PROPOSAL_TIMEOUT, arrival).await.is_err() {
-                // this desk may still be proposing them
+                // This desk may still be proposing these terms, so wait for their lock.
                 drop(self.lock_of(terms).lock().await);
             }
         }
         Box::pin(self.of_terms(sight, terms)).await
     }
 
-    /// Terms from the journal, or else an open proposal from the ledger.
+    /// Looks up terms in the journal, falling back to the ledger's open proposals.
     async fn of_terms(&self, sight: &Sight, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
         if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
             return Ok(record);
@@ -135,7 +135,7 @@ impl Proposals {
             .ok_or_else(|| EngineError::NotProposed(absent()))
     }
 
-    /// Where an acceptance has found no proposal, says what the counterparty has proposed instead.
+    /// If an acceptance found no matching proposal, returns an error that describes the counterparty's actual proposal.
     pub(crate) async fn explain_mismatch(
         &self,
         sight: &Sight,
@@ -151,7 +151,7 @@ impl Proposals {
         EngineError::NotProposed(format!("the counterparty's proposal has different terms: {legs}"))
     }
 
-    /// Rejects or withdraws. If the proposal has ended so already, that is the answer.
+    /// Rejects or withdraws a proposal. Returns the existing record if the proposal already ended that way.
     pub(crate) async fn cancel(
         &self,
         sight: &Sight,
@@ -165,7 +165,7 @@ impl Proposals {
         let lock = self.lock_of(&terms);
         let _guard = lock.lock().await;
         let mut record = match self.of_terms(sight, &terms).await {
-            // it has ended before the journal began, and the ledger remembers how
+            // The proposal ended before the journal's first batch, so use the ledger's record of it.
             Err(EngineError::NotProposed(_)) if named.status() != SettlementStatus::Open => named,
             found => found?,
         };
@@ -180,7 +180,7 @@ impl Proposals {
         Ok(record)
     }
 
-    /// Sends one transaction of a rejection or withdrawal, and returns the record after it.
+    /// Submits one transaction of a rejection or withdrawal, and returns the updated record.
     async fn return_allocations(
         &self,
         sight: &Sight,
@@ -197,7 +197,7 @@ impl Proposals {
                     || events.first().and_then(|(event, when)| SettlementRecord::after(Some(record), event, *when));
                 Ok(known.or_else(own).ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
-            // somebody was faster
+            // Another transaction spent an allocation first.
             Err(error) if error.is_conflict() => {
                 self.follower.until_current().await?;
                 let record = self.of_terms(sight, &terms).await?;
@@ -237,7 +237,7 @@ pub(crate) fn nothing_locked() -> Problem {
     Problem::bad_request("action", "the party has no funds locked to these terms: use `reject` instead")
 }
 
-/// Whether the party's rejection or withdrawal has nothing left to do.
+/// Returns whether the party's rejection or withdrawal is already complete.
 pub(crate) fn has_ended_by(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
     record.event == kind && record.involves(party) && returned(record, party, kind).is_empty()
 }
@@ -254,7 +254,7 @@ pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<()
     }
 }
 
-/// The allocations that a party's rejection or withdrawal returns.
+/// Returns the allocations that a party's rejection or withdrawal refunds.
 fn returned(record: &SettlementRecord, party: &Party, kind: EventKind) -> Vec<LiveOutput> {
     let returns = |(_, locked): &&(Origin, Allocation)| kind == EventKind::Rejected || locked.payer == *party;
     record.allocations.iter().filter(returns).map(output_of).collect()
@@ -264,14 +264,15 @@ fn terms_of(record: &SettlementRecord) -> Terms {
     Terms { legs: record.legs.clone(), nonce: record.nonce }
 }
 
-/// A transaction does not name the place of its input, so that is left at 0.
+/// Converts an allocation to an unspent output. The log position is left at 0, because transaction inputs do not
+/// include it.
 pub(crate) fn output_of((origin, locked): &(Origin, Allocation)) -> LiveOutput {
     let contract = Contract::Allocation(*locked);
     let place = Place { sequence: Sequence::default(), index: origin.index };
     LiveOutput { id: origin.output_id(&contract), origin: *origin, place, contract }
 }
 
-/// A record for building on a proposal whose own event is not at hand. It is never shown.
+/// Builds a placeholder record for an open proposal whose event is unavailable. The record is never shown to users.
 fn record_of(open: &Proposal, now: LogTime) -> Option<SettlementRecord> {
     let allocation = |output: &LiveOutput| match output.contract {
         Contract::Allocation(locked) => Some((output.origin, locked)),

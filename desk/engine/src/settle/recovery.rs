@@ -1,4 +1,5 @@
-//! The start of a desk: finishes the transactions that an earlier process has left in the outbox, and catches up.
+//! Startup recovery, which completes the transactions that an earlier process left in the outbox and catches up with
+//! the ledger.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +21,16 @@ use crate::history::journal::Journal;
 use crate::history::names::Names;
 use crate::settle::strategies::Strategies;
 
-/// Transactions of the outbox that are resubmitted concurrently.
+/// The maximum number of outbox transactions that are resubmitted concurrently.
 const RESUBMISSIONS_MAX: usize = 64;
-/// The pause before the ledger is asked again.
+/// The delay before a ledger request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// After this long without an answer, the desk says what to check.
+/// How long the desk waits for a response before it logs a troubleshooting hint.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 /// How often progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What an engine does before it takes instructions.
+/// The recovery steps that the engine runs before it accepts instructions.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     client: Client,
@@ -67,7 +68,8 @@ impl Recovery {
         while self.names.has_party_files() && self.names.refresh_keys().await.is_err() {
             sleep(RETRY_PAUSE).await;
         }
-        // first, so that nothing is sent to another ledger than the journal's. An empty ledger needs no catching up
+        // Catch up first, so that nothing is sent to a ledger other than the journal's. An empty ledger needs no
+        // catching up.
         self.catch_up().await;
         self.follower.until_ledger_is_verified().await;
         let is_own = self.journal.is_outbox_own().await.map_err(DeskFault::Journal)?;
@@ -92,7 +94,8 @@ impl Recovery {
         self.watch_open_proposals().await
     }
 
-    /// Brings the transactions of the outbox to an outcome. Returns them, each with whether its outcome is unavailable.
+    /// Resubmits the outbox's transactions until each is resolved. Returns each transaction and whether its outcome is
+    /// unavailable.
     async fn finish(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         loop {
             if self.names.has_party_files() {
@@ -110,8 +113,9 @@ impl Recovery {
         }
     }
 
-    /// The same without sending anything, for an outbox that may be of another history, or from a backup. Whoever gave these
-    /// instructions has had no answer, or one that must stay true.
+    /// Looks up the outcomes of the outbox's transactions without resubmitting them, for an outbox that may come from a
+    /// backup or another ledger history. The original callers received either no response or a response that must
+    /// remain true.
     async fn look_up(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         let mut found = Vec::new();
         'kept: for sent in self.stored().await? {
@@ -119,14 +123,14 @@ impl Recovery {
             let status = loop {
                 match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
                     Ok(status) => break status,
-                    // its key is missing, retired or blocked, so a private ledger does not tell
+                    // The signer's key is missing, retired or blocked, so a private ledger withholds the outcome.
                     Err(problem)
                         if PassRefusal::of(&problem) == Some(PassRefusal::Needed) || self.is_unreadable(&sent) =>
                     {
                         found.push((sent, true));
                         continue 'kept;
                     }
-                    // the follower reports it
+                    // The follower logs the failure.
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }
             };
@@ -169,7 +173,7 @@ impl Recovery {
         let newest = loop {
             match timeout(WARN_AFTER, self.client.position(Consistency::Linearizable)).await {
                 Ok(Ok(head)) => break head.batch,
-                // the follower reports it
+                // The follower logs the failure.
                 Ok(Err(_problem)) => sleep(RETRY_PAUSE).await,
                 Err(_elapsed) => tracing::warn!(
                     "no node has responded yet: check that the endpoints are gRPC ports and that a majority of the \
@@ -182,7 +186,7 @@ impl Recovery {
         }
     }
 
-    /// Opens the strategies that have locked funds, because they return them after their expiry.
+    /// Starts the strategies that have funds locked in open proposals, so that they refund the allocations on expiry.
     async fn watch_open_proposals(&self) -> Result<(), DeskFault> {
         let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
         for (_, locked) in open.iter().flat_map(|record| &record.allocations) {

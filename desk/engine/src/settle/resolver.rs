@@ -1,4 +1,4 @@
-//! Resolves an instruction's names and amounts into a commitment in the ledger's terms.
+//! Resolves an instruction's names and amounts to the ledger's party ids, asset types and quantities.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +23,13 @@ pub(crate) struct Resolution {
 
 #[derive(Debug, Clone)]
 pub(crate) enum DeskOperation {
-    /// It happens once for its reference.
+    /// An operation that executes at most once per reference.
     Referenced(SettlementReference, Commitment),
-    /// It returns the funds of a proposal: [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
+    /// Refunds a proposal. The kind is [`EventKind::Rejected`] or [`EventKind::Withdrawn`].
     Cancel(EventKind, ProposalName),
 }
 
-/// What a reference stands for.
+/// The ledger operation that an instruction performs under its reference.
 #[derive(Debug, Clone)]
 pub(crate) enum Commitment {
     Pay(Leg),
@@ -63,7 +63,7 @@ impl Resolver {
         &self.references
     }
 
-    /// The same, but it leaves no record of what it has read.
+    /// Returns a resolver for dry runs, which does not record the amounts that it parses.
     pub(crate) fn trial(&self) -> Self {
         Self { is_trial: true, ..self.clone() }
     }
@@ -96,7 +96,7 @@ impl Resolver {
                 self.reference(instruction, party).await?,
                 Commitment::Accept(self.accepted(instruction, party).await?),
             ),
-            // boxed, so that it does not enlarge the task of every payment
+            // Boxed, so that the swap's future does not enlarge every payment's task.
             InstructionAction::Swap => Box::pin(self.swap(instruction, party)).await?,
             InstructionAction::Reject => {
                 DeskOperation::Cancel(EventKind::Rejected, self.proposal_name(instruction, party).await?)
@@ -148,7 +148,7 @@ impl Resolver {
         Ok(Terms::referenced(vec![got, given], &got.payer, &theirs).id())
     }
 
-    /// The proposal that an acceptance without `terms` is about.
+    /// Returns the name of the proposal that an acceptance without `terms` refers to.
     pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
         let (proposer, forms) =
             (self.counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
@@ -170,7 +170,7 @@ impl Resolver {
         Ok(ProposalName::Reference(proposer, self.references.known(proposer, &instruction.reference()?).await?))
     }
 
-    /// The leg that the party pays, and the one that it receives.
+    /// Resolves the leg that the party delivers and the leg that it receives, in that order.
     async fn legs(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
         let other = self.counterparty(instruction, party)?;
         let given = self.leg("deliver", &instruction.deliver, party, other).await?;
@@ -188,7 +188,7 @@ impl Resolver {
     }
 }
 
-/// Refuses a commitment whose reference was given to another.
+/// Fails unless `record` shows that the reference was used for this same commitment.
 pub(crate) fn expect_recorded_as(
     record: &SettlementRecord,
     party: &Party,
@@ -206,7 +206,7 @@ pub(crate) fn expect_recorded_as(
     Err(EngineError::ReferenceTaken(detail))
 }
 
-/// Whether the reference was given to this very commitment.
+/// Returns whether `record` shows that the reference was used for this same commitment.
 pub(crate) fn is_recorded_as(
     record: &SettlementRecord,
     party: &Party,
@@ -217,7 +217,7 @@ pub(crate) fn is_recorded_as(
         Commitment::Pay(leg) => (EventKind::Paid, record.has_legs(&[*leg])),
         Commitment::Issue(leg) => (EventKind::Issued, record.has_legs(&[*leg])),
         Commitment::Swap(swap) => return swap.has_settled_as(record),
-        // a swap, or a line of a file, has gone the whole way
+        // The proposed trade has already settled in full, for example as a swap or as a line of a file.
         Commitment::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
             return record.is_made_by(party, reference)
                 || record.given_to(party, reference) == Some(EventKind::Proposed);

@@ -1,4 +1,4 @@
-//! The settings of a desk's day: as administrators write them, and in the ledger's terms.
+//! Settings for queued instructions, both as administrators write them and as resolved rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::model::request::QUANTITY_MAX;
 use crate::model::sight::Sight;
 
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
-/// Items of one list at most.
+/// The maximum number of items in a list-valued setting.
 const ITEMS_MAX: usize = 10_000;
 
 /// Settings for queued instructions. In an update, omitted fields are unchanged.
@@ -68,11 +68,11 @@ pub struct CashTolerance {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DayRules {
-    /// Counts the changes, so that the newer of two stored copies is known.
+    /// Incremented on every change, to identify the newer of two stored copies of the rules.
     pub(crate) revision: u64,
     pub(crate) days: BusinessDays,
     pub(crate) daily_approval_above: BTreeMap<AssetType, Quantity>,
-    /// As they were written.
+    /// The netting rate of each asset, as the administrator wrote it.
     pub(crate) netting_rates: BTreeMap<AssetType, String>,
     pub(crate) approval_above: BTreeMap<AssetType, Quantity>,
     pub(crate) tolerances: BTreeMap<(Party, AssetType), Quantity>,
@@ -152,7 +152,7 @@ impl DayRules {
         Ok(rules)
     }
 
-    /// What a caller sees of them.
+    /// Formats the rules as settings, omitting those of parties that the caller may not see.
     pub(crate) async fn shown(&self, sight: &Sight, names: &Names, assets: &Assets) -> Result<DaySettings, Problem> {
         let (book, mut approval_above, mut tolerances) = (names.book(), Vec::new(), Vec::new());
         for (asset, most) in &self.approval_above {
@@ -225,7 +225,7 @@ fn expect_first<T>(field: &str, text: &str, before: Option<T>) -> Result<(), Pro
     before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("lists an asset twice: {text}"))))
 }
 
-/// Reads an amount that may be zero, which an instruction's may not.
+/// Parses an amount that, unlike an instruction's amount, may be zero.
 pub(crate) async fn amount_from_zero(
     assets: &Assets,
     field: &str,

@@ -1,4 +1,4 @@
-//! Carries out an instruction, once for its reference.
+//! Executes immediate instructions, at most once per reference.
 //!
 //! ```text
 //! its turn ─► in the journal? ─no─► strategy ─► ledger ─► wait for the journal ─► the record
@@ -45,12 +45,12 @@ use crate::settle::strategies::Strategies;
 
 pub(crate) use netting::NettingFailure;
 
-/// How long a caller waits for an answer. Longer than a strategy waits for funds or for a node.
+/// How long a caller waits for a result. This is longer than a strategy waits for funds or for a node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
-/// Instructions under way at most; further ones wait. Each takes some kilobytes.
+/// The maximum number of instructions in flight. Further instructions wait. Each takes a few kilobytes.
 const IN_FLIGHT_MAX: usize = 32_768;
 
-/// An instruction that is under way. It goes on if this is dropped.
+/// A handle to an in-flight instruction. Dropping the handle does not cancel the instruction.
 #[derive(Debug)]
 pub struct PendingInstruction {
     task: JoinHandle<Result<SettlementView, EngineError>>,
@@ -61,14 +61,15 @@ impl PendingInstruction {
     /// Waits until the instruction is final.
     ///
     /// # Errors
-    /// If it has failed, or has no outcome in time.
+    /// Fails if the instruction failed or has no outcome by the deadline.
     pub async fn answer(self) -> Result<SettlementView, EngineError> {
         let late = || Err(outcome_unknown("the instruction has no outcome yet").into());
         timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(late)
     }
 }
 
-/// Carries out instructions side by side, but those about one reference or proposal in the order in which they were begun.
+/// Executes instructions concurrently, except that instructions with the same reference or proposal run in arrival
+/// order.
 #[derive(Debug)]
 pub struct Settler {
     client: Client,
@@ -109,10 +110,10 @@ impl Settler {
         })
     }
 
-    /// Carries out an instruction, and waits until it is final. It goes on if the future is dropped.
+    /// Executes an instruction and waits until it is final. Dropping the future does not cancel the instruction.
     ///
     /// # Errors
-    /// As [`Self::begin`] and [`PendingInstruction::answer`].
+    /// Returns the errors of [`Self::begin`] and [`PendingInstruction::result`].
     pub async fn settle(
         self: &Arc<Self>,
         caller: Arc<dyn Caller>,
@@ -122,13 +123,14 @@ impl Settler {
         self.begin(caller, index, instruction).await?.answer().await
     }
 
-    /// Begins an instruction as soon as it gets a permit. `index` is its place in the request.
+    /// Starts an instruction as soon as a permit is available. `index` is the instruction's index in its request.
     ///
-    /// It waits for the instructions about the same reference or proposal that were begun before it. If one of these ends without
-    /// an outcome meanwhile, or has for the same `caller`, only that very instruction is carried out again: another might overtake it.
+    /// The instruction waits for earlier instructions with the same reference or proposal. If one of them finishes with
+    /// an unknown outcome during the wait, or already did for the same `caller`, only an identical instruction may run,
+    /// because a different instruction could overtake it.
     ///
     /// # Errors
-    /// If too many instructions stay under way.
+    /// Fails if too many instructions remain in flight until the deadline.
     pub async fn begin(
         self: &Arc<Self>,
         caller: Arc<dyn Caller>,
@@ -156,7 +158,8 @@ impl Settler {
         self.committer.strategies.check_swaps(assets).is_ok()
     }
 
-    /// A party that cannot be read is left out: the instruction fails for it.
+    /// Issues the ordering ticket for an instruction. A party name that cannot be resolved is skipped, because the
+    /// instruction will fail on it later.
     fn next_turn(&self, instruction: &Instruction) -> Turn {
         let book = self.names.book();
         let subject = |party: Option<&String>, reference: Option<&String>, used| {
@@ -182,7 +185,8 @@ impl Settler {
         self.order.enter(subjects.into_iter().flatten(), use_of_terms(*action).is_some())
     }
 
-    /// Even an instruction that is going to fail waits for the earlier ones, because later ones wait only for it.
+    /// Waits for earlier instructions with the same ordering keys. Even an instruction that will fail must wait,
+    /// because later instructions wait only for their direct predecessor.
     async fn await_turn(
         &self,
         turn: &mut Turn,
@@ -289,7 +293,7 @@ impl Settler {
     }
 }
 
-/// `None` for an action whose terms are never open.
+/// Returns how an action uses its terms as an ordering key, or `None` if the action involves no open proposal.
 const fn use_of_terms(action: InstructionAction) -> Option<SubjectUse> {
     match action {
         InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
@@ -299,7 +303,7 @@ const fn use_of_terms(action: InstructionAction) -> Option<SubjectUse> {
     }
 }
 
-/// Brings a commitment onto the ledger, once for its reference.
+/// Submits commitments to the ledger, at most once per reference.
 #[derive(Debug)]
 pub(crate) struct Committer {
     journal: Arc<Journal>,
@@ -309,7 +313,7 @@ pub(crate) struct Committer {
     strategies: Arc<Strategies>,
     direct: Arc<DirectSender>,
     presenter: Arc<Presenter>,
-    /// One instruction at a time for each reference.
+    /// Per-reference locks, so that only one instruction uses a reference at a time.
     locks: Keyed<Mutex<()>>,
 }
 
@@ -348,7 +352,8 @@ impl Committer {
         let _guard = lock.lock().await;
         let mut known = self.lookup.recall(party, party, &reference).await?;
         if known.is_some() {
-            // a proposal may have ended since, and a restore may have undone anything
+            // Recheck against a current journal: a proposal may have ended, and a restore may have undone any
+            // settlement.
             Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
             known = self.lookup.recall(party, party, &reference).await?;
         }
@@ -360,7 +365,7 @@ impl Committer {
                     .of_reference(party, &reference)
                     .await?
                     .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?,
-                // another desk may have done the same, and have left no funds or no proposal for this attempt
+                // Another desk may have executed the same instruction and consumed the funds or the proposal.
                 Err(error) if error.is_conflict() => {
                     Box::pin(self.lookup.on_ledger(party, &reference)).await?.ok_or(error)?
                 }
@@ -371,7 +376,7 @@ impl Committer {
         Ok(record)
     }
 
-    /// Returns when the journal has the commitment.
+    /// Submits a commitment and waits until it is in the journal.
     async fn commit(
         &self,
         caller: &dyn Caller,
@@ -435,7 +440,7 @@ impl Committer {
 
     /// Keeps a transaction in the outbox until the journal has its batch.
     async fn until_recorded(&self, batch: u64, kept: Kept) {
-        // not dropped if this task is aborted, so that the next process finds the transaction
+        // If this task is aborted, the entry must stay in the outbox so that the next process finds the transaction.
         let kept = ManuallyDrop::new(kept);
         self.follower.until_reached(batch).await;
         drop(ManuallyDrop::into_inner(kept));

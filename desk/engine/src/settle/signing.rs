@@ -1,6 +1,7 @@
-//! Transactions for keys that the desk does not hold: it prepares them, and sends them once they are signed.
+//! External signing: prepares transactions for keys that the desk does not hold, and submits them once they are signed.
 //!
-//! Nothing is kept in between, so any desk can send what another has prepared.
+//! No state is stored between preparing and submitting, so any desk can submit a transaction that another desk
+//! prepared.
 
 mod policies;
 
@@ -37,7 +38,8 @@ pub use policies::PolicySignature;
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
 const VALID_MS: u64 = 15 * 60 * 1_000;
 
-/// The most merges for one instruction. They spend about 100,000 positions, and take about 25 MB in a response.
+/// The maximum number of merge transactions for one instruction. That many spend about 100,000 positions and take about
+/// 25 MB in a response.
 const MERGES_MAX: usize = 100;
 
 /// The unsigned transactions of an instruction.
@@ -49,7 +51,7 @@ pub struct PreparedInstruction {
     pub transaction: Prepared,
 }
 
-/// Prepares transactions for signing elsewhere, and sends them.
+/// Prepares transactions for external signers and submits the signed transactions.
 #[derive(Debug)]
 pub struct ExternalSigning {
     client: Client,
@@ -82,7 +84,7 @@ impl ExternalSigning {
         }
     }
 
-    /// The transaction of an instruction. Nothing happens yet, and nothing is reserved.
+    /// Builds the unsigned transactions for an instruction, without submitting or reserving anything.
     ///
     /// # Errors
     /// If the instruction is invalid or not permitted, its reference is used, or the party cannot fund it.
@@ -158,10 +160,10 @@ impl ExternalSigning {
         Ok(transaction.reference(party, reference).prepare()?)
     }
 
-    /// The transaction that describes an asset.
+    /// Builds the unsigned transaction that records an asset's description.
     ///
     /// # Errors
-    /// If the asset has a description, or no node answers.
+    /// Fails if the asset already has a description or no node responds.
     pub async fn prepare_description(&self, description: AssetDescription) -> Result<Prepared, EngineError> {
         match self.client.description(&description.asset, Consistency::Linearizable).await? {
             Some(known) => Err(described_otherwise(&known)),
@@ -169,10 +171,11 @@ impl ExternalSigning {
         }
     }
 
-    /// The transaction of these bytes with its signatures. `signatures` are those of the signers without a policy, in order.
+    /// Decodes a transaction body and attaches its signatures. `signatures` has one entry, in order, for each signer
+    /// without a signing policy.
     ///
     /// # Errors
-    /// If the bytes are no valid transaction, or a signature is missing or false.
+    /// Fails if `body` is not a valid transaction, or a signature is missing or invalid.
     pub async fn signed(
         &self,
         body: &[u8],
@@ -201,10 +204,10 @@ impl ExternalSigning {
         Ok(prepared)
     }
 
-    /// Sends a signed transaction. Returns its batch, and the settlements as it has left them.
+    /// Submits a signed transaction. Returns its batch number and the resulting settlement records.
     ///
     /// # Errors
-    /// If it is rejected, or its outcome is unknown.
+    /// Fails if the transaction is rejected or its outcome is unknown.
     pub async fn submit(&self, prepared: Prepared) -> Result<(u64, Vec<SettlementRecord>), EngineError> {
         let body = prepared.body().clone();
         self.decimals.expect_same_meaning(&prepared).await?;
@@ -228,7 +231,7 @@ impl ExternalSigning {
     }
 
     async fn begin(&self) -> Result<TransactionBuilder, Problem> {
-        // what is signed elsewhere cannot be built again, so the limit has to be the newest
+        // An externally signed transaction cannot be rebuilt, so fetch the latest validity limit.
         self.client.fetch_cluster().await?;
         let context = self.client.context().await?;
         let valid_until = self.client.now().plus_millis(VALID_MS.min(context.limits.validity_ms_max / 2));
@@ -244,7 +247,7 @@ impl ExternalSigning {
         )))
     }
 
-    /// Puts in the party's largest positions, until they cover what it pays in these legs.
+    /// Adds the party's largest positions as inputs until they cover its payments in `legs`.
     async fn fund(
         &self,
         transaction: &mut TransactionBuilder,
@@ -301,7 +304,8 @@ fn is_too_fragmented(positions: &[LiveOutput], wanted: Quantity, inputs_max: usi
     positions.len() > inputs_max && capped_sum(positions.iter().take(inputs_max)) < wanted
 }
 
-/// Adds at most `inputs_max` inputs that hold `wanted`, and returns their number. They may be the outputs of new `merges`.
+/// Adds at most `inputs_max` inputs that cover `required`, and returns their count. If necessary, appends to `merges`
+/// and spends the merged outputs.
 fn spend(
     transaction: &mut TransactionBuilder,
     mut positions: Vec<LiveOutput>,

@@ -1,4 +1,5 @@
-//! The contention strategies: for each party one for every asset that the settings name, and one for all its other assets.
+//! The desk's contention strategies. Each party has one strategy per asset listed in the settings, and a default
+//! strategy for its other assets.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +16,23 @@ use tokio::sync::OnceCell;
 
 use crate::base::error::DeskFault;
 
-/// Desks with the same key lose races to each other, which their callers should not see.
+/// The retry limit for conflicts. Desks that share a key conflict with each other, and callers should not see those
+/// failures.
 const RETRIES_MAX: u32 = 64;
-/// Pairs of strategies that are kept ready to swap. Each has a task, and they grow with the square of the parties.
+/// The maximum number of strategy pairs cached for swaps. Each pair runs a task, and the number of pairs is quadratic
+/// in the number of parties.
 const PAIRS_MAX: usize = 4_096;
 
-/// Which strategy pays which asset.
+/// Configures the contention strategy used to pay each asset.
 #[derive(Debug, Clone)]
 pub struct StrategyChoice {
-    /// For all assets that are not named.
+    /// The strategy for assets that are not listed in `by_asset`.
     pub usual: StrategyConfig,
-    /// Assets as the address book reads them, with their strategies.
+    /// Per-asset strategies. The asset names are resolved through the address book.
     pub by_asset: Vec<(String, StrategyConfig)>,
 }
 
-/// A party, and an asset that the settings name. `None` stands for all others.
+/// Identifies a strategy by party and asset. The asset is `None` for the party's default strategy.
 type StrategyKey = (Party, Option<AssetType>);
 type OpenedStrategy = Arc<OnceCell<Arc<dyn Strategy>>>;
 
@@ -39,9 +42,9 @@ pub(crate) struct Strategies {
     options: StrategyOptions,
     usual: StrategyConfig,
     by_asset: BTreeMap<AssetType, StrategyConfig>,
-    /// Opened at their first use.
+    /// The running strategies, each opened on first use.
     opened: Mutex<BTreeMap<StrategyKey, OpenedStrategy>>,
-    /// By the ascending keys of their strategies, so that swaps in both directions share transactions.
+    /// The swap settlers, keyed by their sorted strategy keys so that swaps in both directions share transactions.
     pairs: Mutex<BTreeMap<[StrategyKey; 2], JointSwaps>>,
 }
 
@@ -105,7 +108,7 @@ impl Strategies {
         }
     }
 
-    /// What settles the swaps in which each of two parties pays its asset.
+    /// Returns the shared settler for swaps in which each signer pays the corresponding asset.
     pub(crate) async fn joint(
         &self,
         signers: &[Arc<dyn Signer>; 2],
@@ -124,7 +127,7 @@ impl Strategies {
         }
         let mut pairs = pairs();
         if pairs.len() >= PAIRS_MAX {
-            // each finishes what it has accepted
+            // An evicted pair still completes the swaps that it has accepted.
             pairs.clear();
         }
         Ok(match pairs.entry(key) {
@@ -133,7 +136,7 @@ impl Strategies {
         })
     }
 
-    /// What lends for these parties' assets: one for each strategy, always in the same order.
+    /// Returns the swappers that fund these accounts, one per strategy and in a deterministic order.
     pub(crate) async fn swappers(
         &self,
         accounts: Vec<(Arc<dyn Signer>, AssetType)>,

@@ -1,7 +1,7 @@
 //! A swap that both parties sign in one transaction.
 //!
-//! It has the terms that its party would propose, and uses up the references that a proposal and its acceptance would. So the ledger
-//! lets a trade settle once, whichever way it is sent, and from whichever side.
+//! A swap has the same terms and consumes the same references as the equivalent proposal and acceptance. The ledger
+//! therefore settles a trade only once, whichever method is used and whichever side sends it.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use crate::model::caller::Caller;
 use crate::model::instruction::FurtherReferences;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 
-/// What a swap's references stand for.
+/// A resolved single-transaction swap, with its terms, parties and references.
 #[derive(Debug, Clone)]
 pub(crate) struct DeskSwap {
     /// The party's leg, then the counterparty's.
     pub(crate) terms: Terms,
-    /// The party that instructs it, then the counterparty.
+    /// The instructing party, followed by the counterparty.
     pub(crate) parties: [Party; 2],
-    /// All that it uses up, beginning with the party's.
+    /// All references that the swap consumes, starting with the instructing party's.
     pub(crate) references: Vec<(Party, SettlementReference)>,
 }
 
@@ -42,24 +42,26 @@ impl DeskSwap {
         Self { terms, parties: [party, other], references }
     }
 
-    /// What each party delivers.
+    /// Returns the asset that each party delivers.
     pub(crate) fn assets(&self) -> [AssetType; 2] {
         [0, 1].map(|leg| self.terms.legs[leg].asset)
     }
 
-    /// Refuses it if either party delivers more than the caller may.
+    /// Fails if either party's delivery exceeds the caller's limits.
     pub(crate) fn check_limits(&self, caller: &dyn Caller) -> Result<(), EngineError> {
         Ok(self.parties.iter().try_for_each(|party| caller.may_deliver(party, &self.terms.legs))?)
     }
 
-    /// Whether this is the same trade under the same references. It may have settled from the other side, or in two steps.
+    /// Returns whether `record` settled this trade under the same references, possibly from the other side or in two
+    /// steps.
     pub(crate) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
         record.status() == SettlementStatus::Settled
             && record.has_legs(&self.terms.legs)
             && self.references.iter().all(|(party, reference)| record.given_to(party, reference).is_some())
     }
 
-    /// The settlement that it repeats, among those that its references have, in their order. Fails if one has another.
+    /// Returns the settlement that this swap repeats, given the existing record of each of its references, in order.
+    /// Fails if a reference was used for something else.
     pub(crate) fn repeated(
         &self,
         names: &Names,
@@ -104,7 +106,7 @@ pub(crate) fn swap_signers(
     };
     let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(advised(&missing.detail())));
     caller.may_act_for(&party)?;
-    // first, because no right would help without the key
+    // Report a missing key first, because granting the right would not help without the key.
     let signers = [signer(&party)?, signer(&other)?];
     caller.may_act_for(&other).map_err(|refusal| Problem {
         message: advised(&format!("{}, {}", refusal.message, names.book().party_text(&other))),

@@ -1,4 +1,4 @@
-//! The journal as a file: backups, copies, other programs that open it, and the format of the releases before.
+//! Tests of the journal file: backups, copies, access by other processes, and the formats of earlier releases.
 #![expect(clippy::disallowed_methods, reason = "these tests are about the real disk")]
 
 use std::fs;
@@ -18,7 +18,7 @@ use crate::seams_only::settle;
 
 const TABLES_OF_FORMAT_1: [&str; 5] = ["events", "given", "forgotten", "counted", "followed"];
 
-/// Runs an engine on a folder, until the work is done.
+/// Runs an engine on a data directory until `work` completes.
 fn run<T>(ledger: &LocalLedger, folder: &Path, work: impl AsyncFnOnce(&Engine) -> T) -> Result<T, DeskFault> {
     run_with_keys(ledger, folder, &folder.join("keys"), work)
 }
@@ -146,7 +146,7 @@ fn an_old_journal_is_not_mixed_with_the_log_of_a_newer_one() {
         fs::copy(folder.join("journal.sqlite-wal"), &log).unwrap();
     });
     first.and(second).unwrap();
-    // as a crash has left it, some time before the backup is put back
+    // Simulate a write-ahead log left by a crash some time before the backup is restored.
     fs::rename(&log, folder.join("journal.sqlite-wal")).unwrap();
     #[expect(clippy::disallowed_types, reason = "the real disk")]
     fs::File::open(folder.join("journal.sqlite-wal")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -157,7 +157,7 @@ fn an_old_journal_is_not_mixed_with_the_log_of_a_newer_one() {
     assert_eq!(run(&ledger, &folder, references).unwrap().len(), 102);
 }
 
-/// Takes from a journal what format 2 has added.
+/// Downgrades a journal to format 1 by dropping the tables that format 2 added.
 fn make_format_1(folder: &Path) {
     let journal = Connection::open(folder.join("journal.sqlite")).unwrap();
     let mut query = journal.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'").unwrap();
@@ -199,7 +199,8 @@ fn a_journal_of_format_1_takes_its_old_positions_and_is_whole_only_if_nothing_wa
         run(&ledger, &folder, async |engine| engine.journal().vouch_for_past().await.unwrap()).unwrap();
         assert!(run(&ledger, &folder, async |engine| engine.journal().gaps().is_empty()).unwrap());
 
-        // its head is pruned, and it has no incarnation: only a live output of its last event shows that this is its ledger
+        // The journal's head is pruned and it has no incarnation, so only an unspent output of its last event can
+        // identify its ledger.
         let other = LocalLedger::new("desk");
         for (ledger, folder_of_stranger, is_same) in [(&other, "one", false), (&ledger, "two", true)] {
             make_format_1(&folder);

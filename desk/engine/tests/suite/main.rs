@@ -1,4 +1,5 @@
-//! The engine behind its seams. What it does is tested through the API, in the crate `desk`.
+//! Tests of the engine's disk and network access. The engine's behaviour is tested through the API, in the `desk`
+//! crate.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod journal_file;

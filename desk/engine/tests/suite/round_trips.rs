@@ -1,4 +1,4 @@
-//! Listings do not look up their assets one after another.
+//! Tests that listings look up their assets concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::seams_only::run_with_client;
 
-/// On paused time, only round trips advance the clock, so it counts the sequential ones.
+/// The simulated network latency. With the clock paused, only round trips advance it, so elapsed time counts the
+/// sequential round trips.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! An engine without a real disk, a real clock or a second thread.
+//! Tests that the engine runs without a real disk, a real clock or a second thread.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,7 +31,7 @@ impl KeyService for AlicesKey {
     }
 }
 
-/// Runs an engine in a process of its own. The end of the work stops every task wherever it is, as a crash does.
+/// Runs an engine on its own runtime. When `work` completes, every task stops abruptly, as in a crash.
 fn run_process<T>(ledger: &LocalLedger, disk: &MemoryDisk, work: impl AsyncFnOnce(&Engine) -> T) -> T {
     run_with_client(|| ledger.client(), disk, work)
 }
@@ -42,7 +42,7 @@ pub(crate) fn run_with_client<T>(
     work: impl AsyncFnOnce(&Engine) -> T,
 ) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    // a job for the blocking pool would ask for the name of its thread
+    // Starting a blocking-pool thread would call this function for the thread's name.
     runtime.enable_time().start_paused(true).thread_name_fn(|| panic!("the engine has started a thread"));
     let process = async {
         let options = EngineOptions {
@@ -64,7 +64,7 @@ pub(crate) fn run_with_client<T>(
     runtime.build().unwrap().block_on(in_time).unwrap()
 }
 
-/// Returns the transaction.
+/// Executes an instruction for Alice and returns its transaction id.
 pub(crate) async fn settle(
     engine: &Engine,
     action: InstructionAction,
@@ -103,7 +103,7 @@ fn an_engine_reopened_on_a_disk_in_memory_answers_a_repeated_reference_without_p
         settle(engine, InstructionAction::Pay, "Q", "1 USD").await.unwrap();
         (paid, engine.follower().reached())
     });
-    // so the answer can only come from the disk
+    // Prune the ledger, so that the response can only come from the desk's disk.
     ledger.prune_before(batch);
     run_process(&ledger, &disk, async |engine| {
         assert_eq!(settle(engine, InstructionAction::Pay, "P", "10 USD").await.unwrap(), paid);
@@ -146,7 +146,7 @@ fn nothing_of_a_request_overtakes_an_instruction_without_an_outcome() {
         node.plan(vec![Mishap::LoseRequest; 10_000]);
         let (first, waiting) = (issue("R", "10").await, issue("R", "200").await);
         assert!(first.answer().await.unwrap_err().is_unknown() && waiting.answer().await.unwrap_err().is_unknown());
-        // until the desk has given the first one up
+        // Wait until the desk has given up on the first instruction.
         tokio::time::sleep(Duration::from_secs(300)).await;
         node.forget_plans();
         let later = issue("R", "3000").await.answer().await.unwrap_err();

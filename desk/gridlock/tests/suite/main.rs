@@ -1,4 +1,4 @@
-//! The solver against brute force, and on days whose best set is known.
+//! Tests the solver against brute force, and on gridlocks whose optimum is known.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::cell::Cell;
@@ -53,7 +53,7 @@ fn gridlocks(amounts: impl Strategy<Value = u128> + Clone) -> impl Strategy<Valu
         .prop_map(|(balances, trades)| Gridlock { balances, trades })
 }
 
-/// Amounts that floating point cannot tell apart, beside small ones.
+/// Generates small amounts, and large amounts that floating point cannot distinguish.
 fn extreme_amounts() -> impl Strategy<Value = u128> + Clone {
     (0..3_u128, 0..4_u128).prop_map(|(large, small)| (large << 120) + small)
 }

@@ -1,4 +1,4 @@
-//! The answer to an instruction: sese.025.001.11 if it has settled, and sese.024.001.12 otherwise.
+//! Writes the response to an instruction: sese.025.001.11 if it has settled, and sese.024.001.12 otherwise.
 
 use quick_xml::escape::escape;
 
@@ -13,16 +13,16 @@ use crate::outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatu
 pub(super) const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
 pub(super) const DETAILS_CHARACTERS_MAX: usize = 350;
-/// Short enough to stand beside the id of a transaction.
+/// The warning about a possible duplicate. It is short enough to share an element with a transaction id.
 const MAY_REPEAT: &str =
     ". WARNING: the ledger has pruned references, and this one may have settled before. Check your own books";
 const CODE_CHARACTERS_MAX: usize = 4;
-/// The digits of the schema's amounts and units, and how many of an amount's may be decimals.
+/// The maximum number of digits in the schema's amounts and units.
 pub(super) const DIGITS_MAX: usize = 18;
 pub(super) const AMOUNT_DECIMALS_MAX: usize = 5;
 
-/// One answer is a document by itself. Several need a root element, for which the standard has none.
-/// Nor has it a place for what was read, so that is a comment.
+/// Returns the start of a response file. Several messages are wrapped in a non-standard root element. The list of
+/// elements read goes in an XML comment, because the standard has no field for it.
 pub(crate) fn answer_start(messages: u64, reading: Option<&TableReading>) -> String {
     let comment = reading.map(|reading| format!("<!-- {reading} -->\n")).unwrap_or_default();
     let root = if messages == 1 { "" } else { "<Messages>\n" };
@@ -34,7 +34,7 @@ pub(crate) const fn answer_end(messages: u64) -> &'static str {
 }
 
 impl IsoMessage {
-    /// One `Document`, on one line.
+    /// Returns the response to this message as a `Document` element on one line.
     pub(crate) fn answer(&self, outcome: &LineOutcome, today: CalendarDay) -> String {
         let (version, body) = match outcome.status == LineStatus::Settled && self.name != CANCELLATION {
             true => ("025.001.11", nested("SctiesSttlmTxConf", &self.confirmation(outcome, today))),
@@ -79,7 +79,7 @@ impl IsoMessage {
             && !outcome.is_unknown
             && outcome.reason.is_none()
         {
-            // under the instruction's id, this would report an instruction as rejected that can still settle
+            // Omit the instruction's id, which would report it as rejected although it can still settle.
             return nested("TxId/AcctOwnrTxId", "NONREF") + &reason("PrcgSts/Rjctd/Rsn", "OTHR");
         }
         if let Some(KeptOutcome { status, is_matched, is_counterpartys }) = outcome.kept {
@@ -106,7 +106,7 @@ impl IsoMessage {
                 };
         }
         let status = match (outcome.status, outcome.reason) {
-            // no code of the standard says that nothing was done
+            // The standard has no status code for a dry run.
             (LineStatus::Understood | LineStatus::Settled, _) => proprietary("DRYR"),
             (LineStatus::Failed, _) if outcome.is_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
             (_, Some(LineReason::Lacks)) => pending(by_direction("LACK", "MONY")),
@@ -137,7 +137,7 @@ impl IsoMessage {
         let amount = cash.as_ref().and_then(|cash| self.settled_amount(cash));
         let unwritten = cash.filter(|_| amount.is_none()).map(|cash| format!(", against {cash}")).unwrap_or_default();
         let warning = if outcome.may_repeat { MAY_REPEAT } else { "" };
-        // a transaction's id is too long for any element that is meant for one
+        // A transaction id is too long for the standard's id elements, so it goes in the additional details.
         let details = match &outcome.transaction {
             Some((id, time)) => {
                 leaf("FctvSttlmDt/Dt/DtTm", time, ID_CHARACTERS_MAX)
@@ -182,13 +182,14 @@ impl IsoMessage {
         .concat()
     }
 
-    /// The securities and the cash. A tolerance or an amendment makes them differ from the message's.
+    /// Returns the securities and cash that settled. A tolerance or an amendment can make them differ from the
+    /// message's amounts.
     fn settled_legs(&self, outcome: &LineOutcome) -> [Option<WrittenAmount>; 2] {
         let crate::SettledAmounts { given, received } = outcome.settled.clone().unwrap_or_default();
         if self.first(MOVEMENT) == Some("DELI") { [given, received] } else { [received, given] }
     }
 
-    /// `None` if the standard cannot write it.
+    /// Returns the `SttldAmt` element, or `None` if the standard cannot represent the amount or currency.
     fn settled_amount(&self, WrittenAmount { number, asset: currency }: &WrittenAmount) -> Option<String> {
         let currency = currency.to_ascii_uppercase();
         let is_currency = currency.len() == 3 && currency.bytes().all(|byte| byte.is_ascii_uppercase());
@@ -199,7 +200,7 @@ impl IsoMessage {
         Some(nested("SttldAmt", &format!("<Amt Ccy=\"{currency}\">{number}</Amt>{direction}")))
     }
 
-    /// `NONREF` is the standard's word for a missing reference.
+    /// Returns the `AcctOwnrTxId` element, with the standard value `NONREF` if the reference is missing.
     fn owner_id(&self) -> String {
         leaf("AcctOwnrTxId", self.instruction_id().unwrap_or("NONREF"), ID_CHARACTERS_MAX)
     }
@@ -209,7 +210,7 @@ impl IsoMessage {
     }
 }
 
-/// The start of a long text names the problem, and its end says what to do.
+/// Truncates a long reason in the middle, because its start names the problem and its end gives the remedy.
 fn shortened(text: &str) -> String {
     let (length, half) = (text.chars().count(), REASON_CHARACTERS_MAX / 2);
     if length <= REASON_CHARACTERS_MAX {
@@ -235,7 +236,7 @@ pub(super) fn leaf(path: &str, text: &str, characters_max: usize) -> String {
     nested(path, &escape(if text.is_empty() { "-" } else { &text }))
 }
 
-/// Markup inside the elements of a path.
+/// Wraps `markup` in the nested elements named by a slash-separated path.
 pub(super) fn nested(path: &str, markup: &str) -> String {
     path.rsplit('/').fold(markup.to_owned(), |inner, name| format!("<{name}>{inner}</{name}>"))
 }

@@ -1,4 +1,4 @@
-//! Which instruction a cancellation request (sese.020) names.
+//! Parses a cancellation request (sese.020) to identify the instruction that it cancels.
 
 use super::instruction::sides;
 use super::messages::IsoMessage;
@@ -8,7 +8,8 @@ use crate::line::{CancelledInstruction, FileLine, LineDue, LineOrder, NamedThing
 const MOVEMENT: &str = "AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp";
 
 impl IsoMessage {
-    /// A request that is not understood cancels nothing, but an instruction of its own file that it names waits.
+    /// Interprets a cancellation request. An invalid request cancels nothing, but puts the named instruction on hold if
+    /// it is in the same file.
     pub(super) fn cancellation(&self) -> FileLine {
         let [own, other] = sides(self.first(MOVEMENT) == Some("DELI")).map(|side| format!("TxDtls/{side}"));
         let party = self.party("AcctOwnr").or_else(|| self.party(&own)).map(str::to_owned);

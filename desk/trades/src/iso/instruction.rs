@@ -1,4 +1,4 @@
-//! What a message asks for.
+//! Interprets an ISO 20022 message as a settlement instruction.
 
 use super::messages::{CANCELLATION, INSTRUCTION, IsoMessage};
 use crate::conventions::Conventions;
@@ -18,9 +18,9 @@ pub(super) const QUANTITIES: [&str; 3] = ["QtyAndAcctDtls/SttlmQty/Qty/Unit", FA
 pub(super) const FACE_AMOUNT: &str = "QtyAndAcctDtls/SttlmQty/Qty/FaceAmt";
 pub(super) const TOKEN_UNITS: &str = "QtyAndAcctDtls/SttlmQty/Qty/DgtlTknUnit";
 const HOLD: &str = "SttlmParams/HldInd/Ind";
-/// Where a party's identification is, below its element.
+/// The paths of a party's identification, relative to the party's element.
 const PARTY_NAMES: [&str; 3] = ["/Id/AnyBIC", "/Id/PrtryId/Id", "/Id/NmAndAdr/Nm"];
-/// What else may name a party there.
+/// The relative paths of other identifiers that may name a party, such as its LEI or accounts.
 const ACCOUNTS: [&str; 4] = ["/LEI", "/SfkpgAcct/Id", "/CshAcct/IBAN", "/CshAcct/Prtry"];
 const WALLET: &str = "/BlckChainAdrOrWllt/Id";
 
@@ -34,14 +34,14 @@ impl IsoMessage {
         if let Some(code) = &self.copy {
             let why =
                 format!("{} marks this message as a copy for information: send the original message", quoted(code));
-            // without a reference it has no say about the message itself
+            // Clear the reference, so that the copy cannot affect the original message.
             (line.reference, line.message, line.due) = (None, None, LineDue::Now);
             line.order = Err(LineFault::new("AppHdr/CpyDplct", why));
         }
         line
     }
 
-    /// The reference of the instruction that it is, or is about.
+    /// Returns the id of this instruction, or of the instruction that this message refers to.
     pub(super) fn instruction_id(&self) -> Option<&str> {
         let is_named = |path: &str| {
             path.ends_with("AcctOwnrTxId")
@@ -83,7 +83,8 @@ impl IsoMessage {
         }
     }
 
-    /// It may change the instruction that it names, so that one waits.
+    /// Refuses an unsupported message. The instruction that it names is put on hold, because the message may have been
+    /// meant to change it.
     fn other_message(&self) -> FileLine {
         let place = if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
         let why = format!(
@@ -200,7 +201,7 @@ impl IsoMessage {
         })
     }
 
-    /// The day below an element, and the instant if it is a time with a zone.
+    /// Parses the date under the element `parent`. Also returns the instant if the date is a time with a zone.
     fn date(&self, around: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
         let time = format!("{around}/DtTm");
         let path = if self.has(&time) { time } else { format!("{around}/Dt") };
@@ -221,7 +222,7 @@ impl IsoMessage {
         found.map(|it| it.text.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// Everything that names a party, one of its accounts, or the security.
+    /// Collects every value that identifies a party, one of its accounts, or the security.
     fn further_names(&self) -> Vec<FurtherName> {
         let delivers = self.first(MOVEMENT) == Some("DELI");
         let ([own, other], parties) = (sides(delivers), [NamedThing::Party, NamedThing::Counterparty]);
@@ -245,7 +246,7 @@ impl IsoMessage {
             .map(str::to_owned)
     }
 
-    /// The names below these paths, and those of the security.
+    /// Collects the party identifiers under the given paths, and the security's identifiers.
     pub(super) fn names_at(&self, places: &[(&str, NamedThing)]) -> Vec<FurtherName> {
         let meaning = |path: &str| {
             let (below, thing) = places.iter().find_map(|(place, thing)| Some((path.strip_prefix(place)?, *thing)))?;
@@ -296,7 +297,7 @@ impl IsoMessage {
     }
 }
 
-/// The first party of the message's own side, and of the other.
+/// Returns the paths of the first party on the sender's side and on the counterparty's side.
 pub(super) const fn sides(delivers: bool) -> [&'static str; 2] {
     let [delivering, receiving] = ["DlvrgSttlmPties/Pty1", "RcvgSttlmPties/Pty1"];
     if delivers { [delivering, receiving] } else { [receiving, delivering] }

@@ -15,26 +15,26 @@ use crate::text::TextReader;
 
 pub(super) const INSTRUCTION: &str = "SctiesSttlmTxInstr";
 pub(super) const CANCELLATION: &str = "SctiesTxCxlReq";
-/// Messages that are recognised outside a `Document`, too: these two, sese.030 and sese.038.
+/// The messages that are recognised even outside a `Document`: sese.023, sese.020, sese.030 and sese.038.
 const KNOWN_MESSAGES: [&str; 4] = [INSTRUCTION, CANCELLATION, "SctiesSttlmCondsModReq", "SctiesSttlmTxModReq"];
 /// The largest message, and the largest text or tag between messages, in bytes. An instruction has a few thousand.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
-/// Deepest nesting. An instruction in an envelope reaches about 12.
+/// The maximum nesting depth of XML elements. An instruction in an envelope reaches about 12.
 const DEPTH_MAX: usize = 64;
-/// Longest path in a message, in bytes. Those of the schema have about 100.
+/// The maximum length of an element path, in bytes. The schema's paths have about 100.
 const PATH_BYTES_MAX: usize = 512;
 
-/// The content of a `Document`.
+/// One ISO 20022 message, flattened from the content of a `Document`.
 #[derive(Debug)]
 pub(crate) struct IsoMessage {
     pub(super) line: u64,
-    /// The name of its element.
+    /// The name of the message's root element.
     pub(super) name: String,
-    /// Empty if it has none.
+    /// The message's XML namespace, or an empty string if it has none.
     pub(super) namespace: Arc<str>,
-    /// What is below that element, in the order of the file.
+    /// The elements and attributes under the root element, in document order.
     pub(super) elements: Vec<IsoElement>,
-    /// The `CpyDplct` of its header, if that makes it a copy.
+    /// The business header's `CpyDplct` code, if it marks the message as a copy.
     pub(super) copy: Option<String>,
     /// The first element that is not understood.
     pub(super) fault: Option<LineFault>,
@@ -43,12 +43,12 @@ pub(crate) struct IsoMessage {
 /// An element or an attribute.
 #[derive(Debug)]
 pub(super) struct IsoElement {
-    /// Such as `SttlmAmt/Amt` or `SttlmAmt/Amt/@Ccy`.
+    /// The path from the message's root, such as `SttlmAmt/Amt` or `SttlmAmt/Amt/@Ccy`.
     pub(super) path: String,
-    /// How many elements of the path are around it.
+    /// The number of ancestor elements in `path`.
     pub(super) depth: usize,
     pub(super) text: String,
-    /// Whether it has another namespace than the message.
+    /// Whether the element's namespace differs from the message's.
     pub(super) is_foreign: bool,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct IsoMessages<R> {
     open: Vec<OpenElement>,
     met: MetElements,
     header: Option<BusinessHeader>,
-    /// The line of the first header that made a copy, and of the first that no message has followed.
+    /// The line of the first business header that marks a message as a copy.
     first_copy: Option<u64>,
     first_unused_header: Option<u64>,
 }
@@ -72,17 +72,17 @@ struct OpenElement {
     has_message: bool,
 }
 
-/// It is about the next message, and about all that follow it in the same element.
+/// An `AppHdr`, which applies to the next message and to all later messages in the same parent element.
 #[derive(Debug)]
 struct BusinessHeader {
     line: u64,
-    /// How many elements are around it; `None` once the innermost has ended.
+    /// The number of elements that enclose the header, or `None` once its parent element has closed.
     depth: Option<usize>,
     copy: Option<String>,
     is_used: bool,
 }
 
-/// An event of XML, reduced to what is needed.
+/// A simplified XML parser event.
 enum XmlStep {
     Opened { attributes: Vec<(String, String)> },
     Text(String),
@@ -105,7 +105,7 @@ impl<R: Read> IsoMessages<R> {
         }
     }
 
-    /// The next instruction, or another message, which must not be passed over in silence.
+    /// Returns the next message. Unsupported messages are returned too, so that they are not silently skipped.
     pub(crate) fn next_message(&mut self) -> Result<Option<IsoMessage>, UnreadableFile> {
         let message = loop {
             self.reader.get_mut().budget_bytes = MESSAGE_BYTES_MAX;
@@ -138,12 +138,13 @@ impl<R: Read> IsoMessages<R> {
         Ok(Some(IsoMessage { copy, fault, ..message }))
     }
 
-    /// How the instructions so far were read.
+    /// Returns which elements of the messages so far were read and which were ignored.
     pub(crate) fn reading(&self) -> TableReading {
         self.met.reading()
     }
 
-    /// A duplicate is taken as the message itself, whatever `PssblDplct` says: an instruction settles once in any case.
+    /// Reads a business header. A duplicate is treated as the original, regardless of `PssblDplct`, because an
+    /// instruction settles at most once.
     fn read_header(&mut self) -> Result<(), UnreadableFile> {
         let IsoMessage { line, elements, .. } = self.message()?;
         if elements.iter().any(|it| KNOWN_MESSAGES.iter().any(|name| it.path.ends_with(name))) {
@@ -180,7 +181,7 @@ impl<R: Read> IsoMessages<R> {
         while self.open.len() >= outside {
             match (self.step()?, self.open.last()) {
                 (XmlStep::Opened { attributes }, Some(opened)) => {
-                    // its name before 2019
+                    // `AnyBIC` was called `BICOrBEI` before 2019.
                     let name = if opened.name == "BICOrBEI" { "AnyBIC" } else { &opened.name };
                     let path =
                         around.last().map_or_else(|| name.to_owned(), |at| format!("{}/{name}", elements[*at].path));
@@ -205,7 +206,7 @@ impl<R: Read> IsoMessages<R> {
             }
         }
         elements.iter_mut().for_each(|element| element.text = element.text.trim().to_owned());
-        // in the first versions, the indicator is the element itself
+        // In early schema versions, `HldInd` holds the indicator directly, without an `Ind` child.
         if let Some(at) = elements.iter().position(|it| it.path == "SttlmParams/HldInd" && !it.text.is_empty()) {
             let (path, text) = ("SttlmParams/HldInd/Ind".to_owned(), std::mem::take(&mut elements[at].text));
             elements.insert(at + 1, IsoElement { path, depth: 2, text, is_foreign: false });
@@ -284,7 +285,7 @@ fn is_of_message(namespace: &str) -> bool {
     namespace.contains(":20022:") && !namespace.contains("head.")
 }
 
-/// Without those that only say which namespace or schema it has.
+/// Returns a tag's attributes, except namespace declarations and schema locations.
 fn attributes_of(tag: &BytesStart<'_>) -> Result<Vec<(String, String)>, quick_xml::Error> {
     let mut found = Vec::new();
     for attribute in tag.attributes() {

@@ -1,4 +1,4 @@
-//! What the instructions of a dry run would have changed so far: references, proposals and funds.
+//! Tracks the references, proposals and funds that the instructions of a dry run would have changed so far.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,45 +16,45 @@ use crate::settle::proposals::{expect_open, has_ended_by, nothing_locked};
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
 use crate::settle::swap::DeskSwap;
 
-/// References and proposals that a forecast holds at most. Each takes some hundred bytes.
+/// The maximum number of references and proposals in a forecast. Each takes a few hundred bytes.
 const ENTRIES_MAX: usize = 200_000;
 const NEEDS_EARLIER_FUNDS: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
      they have settled";
 
 #[derive(Debug, Default)]
 pub(super) struct Forecast {
-    /// Each with the index of its instruction.
+    /// The references used so far, each with the index and commitment of its instruction.
     references: BTreeMap<Subject, (usize, Commitment)>,
     swaps: BTreeMap<TermsId, ForecastSwap>,
-    /// What the ledger showed free when the party first had to pay.
+    /// Each party's free balances, read from the ledger when the party first had to pay.
     held: BTreeMap<Party, BTreeMap<AssetType, i128>>,
-    /// What parties have paid and received since.
+    /// The amounts that each party has paid and received in the dry run, as `[paid, received]`.
     moved: BTreeMap<(Party, AssetType), [i128; 2]>,
 }
 
 #[derive(Debug, Clone)]
 struct ForecastSwap {
     legs: Vec<Leg>,
-    /// The numbers of the legs to which funds are locked, each with whether they can still settle.
+    /// The index of each funded leg, and whether its allocation can still settle.
     locked: Vec<(u16, bool)>,
-    /// How it would end, and by which instruction.
+    /// The event that would end the swap, and the index of the instruction that causes the event.
     end: Option<(EventKind, usize)>,
 }
 
-/// What one instruction would do.
+/// The predicted effect of one instruction.
 struct ForecastStep {
     verb: &'static str,
     kind: EventKind,
     legs: Vec<Leg>,
     /// The legs whose payers pay now.
     paid: Vec<Leg>,
-    /// Who gets funds now.
+    /// The parties that receive funds in this step, each with the leg concerned.
     received: Vec<(Party, Leg)>,
     swap: Option<(TermsId, ForecastSwap)>,
 }
 
 impl Forecast {
-    /// Changes nothing if the instruction would fail.
+    /// Applies an instruction to the forecast and returns its preview. Changes nothing if the instruction would fail.
     pub(super) async fn add(
         &mut self,
         request: &DryRequest,
@@ -101,7 +101,7 @@ impl Forecast {
         }
     }
 
-    /// Says what the instruction repeats, with the terms of that, if its reference is used.
+    /// If the instruction repeats an earlier use of its reference, returns a description of that use and its terms id.
     fn repeated(
         &self,
         party: &Party,
@@ -140,7 +140,7 @@ impl Forecast {
         }
     }
 
-    /// A swap repeats what has settled with its legs and all its references, in one step or in two.
+    /// Checks whether a swap repeats an earlier one-step or two-step settlement with the same legs and references.
     fn repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
         let uses: Vec<_> = subjects_of(swap).map(|subject| self.references.get(&subject)).collect();
         let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
@@ -194,7 +194,7 @@ impl Forecast {
         })
     }
 
-    /// The terms of a proposal that the dry run knows better than the ledger.
+    /// Resolves a proposal name to a terms id using only the dry run's state, which takes precedence over the ledger's.
     fn named(&self, name: &ProposalName) -> Option<TermsId> {
         match name {
             ProposalName::Terms(terms) => Some(*terms),
@@ -228,7 +228,7 @@ impl Forecast {
         }
     }
 
-    /// Takes a step, if its payers have the funds.
+    /// Applies a step to the forecast if its payers have sufficient funds.
     async fn take(
         &mut self,
         desk: &DryRuns,
@@ -255,7 +255,8 @@ impl Forecast {
         )
     }
 
-    /// Returns whether a payer can pay only with what it receives in the dry run.
+    /// Checks that the payers have sufficient funds. Returns whether any payer depends on funds received earlier in the
+    /// dry run.
     async fn check_funds(&mut self, desk: &DryRuns, paid: &[Leg]) -> Result<bool, EngineError> {
         let mut needs_earlier_funds = false;
         for Leg { asset, payer, .. } in paid {
@@ -264,7 +265,7 @@ impl Forecast {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => {
                     let sums = desk.holdings.sums(&party).await?.into_iter();
-                    // a sum may exceed every quantity
+                    // A balance can exceed the largest quantity.
                     let free = sums.map(|(asset, held)| (asset, held.free.to_string().parse().unwrap_or(i128::MAX)));
                     unknown.insert(free.collect())
                 }

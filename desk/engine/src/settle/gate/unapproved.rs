@@ -1,4 +1,4 @@
-//! A caller without a second person: it may not deliver what needs an approval.
+//! A `Caller` wrapper that refuses deliveries that need approval.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::settle::daily_totals::Delivery;
 pub(super) struct Unapproved {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) gate: Arc<SettlementGate>,
-    /// Under these, deliveries are added to the daily totals.
+    /// The references under which deliveries are added to the daily totals.
     pub(super) references: Vec<(Party, NoteId)>,
 }
 

@@ -1,4 +1,4 @@
-//! Brings trades onto the ledger together, in one transaction, once for the references of all their parties.
+//! Settles several trades in one netting transaction, using each party's reference at most once.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ use super::Settler;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::model::record::SettlementRecord;
 
-/// Why trades have not settled together.
+/// The reason that a set of trades could not be netted.
 #[derive(Debug)]
 pub(crate) struct NettingFailure {
-    /// The place of the trade that is the cause, if it is one trade's.
+    /// The index of the trade that caused the failure, if a single trade did.
     pub(crate) trade: Option<usize>,
-    /// It may tell of any of the parties, so it is for no caller.
+    /// The underlying error. It may reveal any party's data, so it must not be shown to callers.
     pub(crate) error: EngineError,
 }
 
@@ -24,10 +24,11 @@ fn of_all(error: impl Into<EngineError>) -> NettingFailure {
 }
 
 impl Settler {
-    /// Settles all or none, and returns their records. The rights of their callers were checked when they were kept.
+    /// Settles queued trades atomically and returns their records. The callers' rights were checked when the trades
+    /// were queued.
     pub(crate) async fn net_queued(&self, trades: Vec<NettedTrade>) -> Result<Vec<SettlementRecord>, NettingFailure> {
         let committer = &self.committer;
-        // in the order in which a swap takes them
+        // Acquire the locks in the same order as a swap does.
         let references = trades.iter().flat_map(|trade| &trade.references);
         let ids: BTreeSet<NoteId> = references.map(|(by, it)| NoteId::of_reference(by, it)).collect();
         let locks: Vec<_> = ids.iter().map(|id| committer.locks.of(*id.as_bytes())).collect();
@@ -35,7 +36,7 @@ impl Settler {
         for lock in &locks {
             guards.push(lock.lock().await);
         }
-        // the journal also knows references that the ledger has forgotten, and those that look alike
+        // The journal also detects references that the ledger has pruned, and lookalike references.
         for (place, trade) in trades.iter().enumerate() {
             if committer.lookup.recall_all(&trade.references).await.map_err(of_all)?.iter().any(Option::is_some) {
                 let error = EngineError::ReferenceTaken("its reference is already in use".to_owned());

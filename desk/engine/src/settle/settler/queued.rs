@@ -1,4 +1,4 @@
-//! Brings kept instructions onto the ledger. The rights of their callers were checked when they were kept.
+//! Submits queued instructions to the ledger. The callers' rights were checked when the instructions were queued.
 
 use client::Proposal;
 use client::strategy::Request;
@@ -26,7 +26,8 @@ impl Settler {
         self.committer.swap_once(&self.names, &KeyOwner, swap).await
     }
 
-    /// Accepts this very allocation. A later one to the same terms may be an offer for another date.
+    /// Accepts exactly the given allocation, because a later allocation with the same terms may be an offer for another
+    /// date.
     pub(crate) async fn accept_queued(
         &self,
         party: &Party,

@@ -1,4 +1,4 @@
-//! Brings a swap onto the ledger in one transaction, once for the references of both parties.
+//! Settles a swap in one transaction, using both parties' references at most once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl Committer {
         swap: &DeskSwap,
     ) -> Result<SettlementRecord, EngineError> {
         let signers = swap_signers(names, caller, swap.parties)?;
-        // in one order, so that the two sides of a trade cannot wait for each other
+        // Acquire the locks in sorted order, so that the two sides of a trade cannot deadlock.
         let ids: BTreeSet<NoteId> = swap.references.iter().map(|(by, it)| NoteId::of_reference(by, it)).collect();
         let locks: Vec<_> = ids.iter().map(|id| self.locks.of(*id.as_bytes())).collect();
         let mut guards = Vec::with_capacity(locks.len());
@@ -30,7 +30,8 @@ impl Committer {
             guards.push(lock.lock().await);
         }
         if self.lookup.recall_all(&swap.references).await?.iter().any(Option::is_some) {
-            // a proposal may have settled since, and a restore may have undone anything
+            // Recheck against a current journal: a proposal may have settled, and a restore may have undone any
+            // settlement.
             Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
             if let Some(record) = swap.repeated(names, self.lookup.recall_all(&swap.references).await?)? {
                 return Ok(record);
@@ -41,13 +42,13 @@ impl Committer {
                 let recorded = self.journal.of_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
                 Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
-            // another desk may have done the same, and have left no funds for this attempt
+            // Another desk may have executed the same swap and consumed the funds.
             Err(error) if error.is_conflict() => Box::pin(self.swap_on_ledger(names, swap)).await?.ok_or(error),
             Err(error) => Err(error),
         }
     }
 
-    /// Returns when the journal has the swap.
+    /// Submits a swap and waits until it is in the journal.
     async fn commit_swap(
         &self,
         names: &Names,

@@ -33,17 +33,11 @@ pub struct PolicySignature {
 
 impl ExternalSigning {
     /// The party's current signing policy, if it has one.
-    ///
-    /// # Errors
-    /// If no node responds.
     pub async fn policy_of(&self, party: &Party) -> Result<Option<PolicyState>, Problem> {
         Ok(self.client.policy(party, Consistency::Linearizable).await?.state().cloned())
     }
 
     /// The message to sign for a transaction that the desk has prepared, and the policy of its only signer.
-    ///
-    /// # Errors
-    /// If no node responds.
     pub async fn message_of(&self, prepared: &Prepared) -> Result<([u8; 48], Option<PolicyState>), Problem> {
         if let [party] = prepared.required_signers()
             && let Some(state) = self.policy_of(party).await?
@@ -53,7 +47,8 @@ impl ExternalSigning {
         Ok((prepared.body().signed_message(), None))
     }
 
-    /// Reads a credential. With `key`, the text is only its content and that policy key's signature.
+    /// Parses a read credential. If `key` is given, `text` holds only the credential's content and that policy key's
+    /// signature.
     ///
     /// # Errors
     /// If the text is malformed, or the key may not read for the party now.
@@ -73,7 +68,7 @@ impl ExternalSigning {
         expect_current(ReadCredential::new(content, state.id, key, signature), Some(&state))
     }
 
-    /// Adds the signatures. Also returns the signers for which there are none, in order.
+    /// Adds policy signatures to a transaction. Also returns, in order, the signers that have no policy signature.
     pub(super) async fn add_policy_signatures(
         &self,
         mut prepared: Prepared,

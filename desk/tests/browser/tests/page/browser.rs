@@ -1,4 +1,4 @@
-//! `seriatim dev`, and a browser that has opened its page.
+//! A test fixture that starts `seriatim dev` and opens its web UI in a browser.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
@@ -11,7 +11,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use thirtyfour::prelude::*;
 
-/// Longer than anything takes that works.
+/// The time limit for each wait, which is longer than any successful operation takes.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const WIDTHS: [u32; 3] = [1280, 800, 375];
 
@@ -19,11 +19,12 @@ pub fn program() -> Command {
     Command::new(std::env::var_os("SERIATIM_PROGRAM").expect("desk/tests/browser/run names the program"))
 }
 
-/// A process that ends with its children when it is dropped.
+/// A child process that is killed, with its own children, when dropped.
 struct ProcessGroup(Child);
 
 impl ProcessGroup {
-    /// Returns it with the rest of the first line of its output that begins so.
+    /// Starts a process and waits for an output line that starts with `beginning`. Returns the process and the rest of
+    /// that line.
     fn start(command: &mut Command, beginning: &str) -> (Self, String) {
         let mut child = command.process_group(0).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
@@ -51,7 +52,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Opens the address that a new cluster prints.
+    /// Starts a cluster and a browser, and opens the URL that the cluster prints.
     pub async fn open() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (cluster, link) = start_cluster(folder.path());
@@ -84,7 +85,7 @@ impl Browser {
         browser
     }
 
-    /// With Alice's dollars and Bob's bonds.
+    /// Opens the web UI and creates the example data: Alice's dollars and Bob's bonds.
     pub async fn with_example() -> Self {
         let browser = Self::open().await;
         browser.click("#example").await;
@@ -132,7 +133,7 @@ impl Browser {
         self.driver.goto(format!("{}{path}", self.address)).await.unwrap();
     }
 
-    /// Tries again if an update has just replaced the element.
+    /// Clicks an element, retrying if a screen update has just replaced it.
     pub async fn click(&self, selector: &str) {
         self.click_by(By::Css(selector)).await;
     }
@@ -146,7 +147,7 @@ impl Browser {
         eventually(&by.to_string(), async || click().await.map_err(|fault| fault.to_string())).await;
     }
 
-    /// Types into the fields with these ids, or chooses in them.
+    /// Sets the text fields and drop-down lists with these ids.
     pub async fn fill(&self, fields: &[(&str, &str)]) {
         for (id, text) in fields {
             let field =
@@ -160,19 +161,20 @@ impl Browser {
         }
     }
 
-    /// Fills a form and sends it by the keyboard, from its last field.
+    /// Fills in a form and submits it by pressing Enter in the last field.
     pub async fn send(&self, fields: &[(&str, &str)]) {
         self.fill(fields).await;
         self.driver.active_element().await.unwrap().send_keys(Key::Enter).await.unwrap();
     }
 
-    /// Waits for a review that says this, and presses its button.
+    /// Waits for a review screen that contains `words`, and confirms it.
     pub async fn confirm(&self, words: &str) {
         self.until("#review", words).await;
         self.click("#confirm").await;
     }
 
-    /// Waits until the first such element shows a text, and returns all that it shows.
+    /// Waits until the first element that matches `selector` contains the given text, and returns the element's full
+    /// text.
     pub async fn until(&self, selector: &str, wanted: &str) -> String {
         eventually(&format!("{wanted:?} in {selector}"), async || match self.text(selector).await {
             Some(text) if text.contains(wanted) => Ok(text),
@@ -185,7 +187,7 @@ impl Browser {
         self.driver.find(By::Css(selector)).await.ok()?.text().await.ok()
     }
 
-    /// Checks that the screen fits each width and is accessible, and saves its pictures if they are wanted.
+    /// Checks that the screen fits each width and is accessible. Saves screenshots if `SERIATIM_PICTURES` is set.
     pub async fn look(&self, name: &str) {
         let unnamed = "return [...document.querySelectorAll('input:not([type=hidden]), select')].filter((it) => !it.labels.length && !it.ariaLabel).length";
         assert_eq!(self.evaluate(unnamed).await, 0, "{name}");
@@ -206,7 +208,7 @@ impl Browser {
                 self.evaluate("return document.documentElement.scrollWidth").await <= u64::from(width),
                 "{name} at {width}"
             );
-            // both layouts and both sets of colours
+            // These two combinations cover both layouts and both colour schemes.
             if [(1280, "light"), (375, "dark")].contains(&(width, scheme)) {
                 assert_eq!(self.serious_violations().await, json!([]), "{name} at {width}");
             }

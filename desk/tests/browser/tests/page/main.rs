@@ -1,4 +1,4 @@
-//! The page as people use it: a real browser, and `seriatim dev` behind it.
+//! End-to-end tests of the web UI, with a real browser and `seriatim dev`.
 
 mod browser;
 
@@ -40,7 +40,7 @@ async fn enter_payment(browser: &Browser, party: &str, to: &str, reference: &str
         .await;
 }
 
-/// Runs the command that the page shows, on any file.
+/// Runs the verification command shown in the web UI against `file`.
 fn verify(command: &str, file: &Path) -> Output {
     let options = command.split_whitespace().skip(4).filter(|word| *word != "\\").map(|word| word.trim_matches('\''));
     let ledger = file.with_file_name("ledger");
@@ -160,7 +160,7 @@ async fn the_blotter_follows_by_itself_while_the_leader_dies_and_all_restarts() 
     browser.close().await;
 }
 
-/// Pays in another window, and returns.
+/// Makes a payment in a new browser window, then switches back.
 async fn pay_elsewhere(browser: &Browser, reference: &str) {
     let here = browser.driver.window().await.unwrap();
     browser.driver.switch_to_window(browser.driver.new_window().await.unwrap()).await.unwrap();
@@ -214,7 +214,7 @@ async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
     pay(&browser, "alice", "carol", "To Carol", "100").await;
     browser.until("h1", "settled").await;
 
-    // both are prepared before either is signed, so they spend the same position
+    // Both proposals are prepared before either is signed, so they spend the same position.
     let first = browser.driver.window().await.unwrap();
     enter_proposal(&browser, "carol", "C-1", "30").await;
     browser.until(".words", "carol pays 30.00 USD to bob").await;
@@ -241,7 +241,7 @@ async fn a_key_stays_in_the_browser_and_a_lost_race_is_shown() {
     browser.close().await;
 }
 
-/// Drops a file on the page, as a person does from a folder.
+/// Uploads a file by simulating drag and drop.
 async fn drop_file(browser: &Browser, name: &str, content: &[u8]) {
     std::fs::write(browser.file(name), content).unwrap();
     browser.go("/files").await;
@@ -299,7 +299,7 @@ async fn a_spreadsheet_of_ten_thousand_trades_is_dropped_and_settles_once() {
     browser.close().await;
 }
 
-/// Keeps what the form is given as parameters.
+/// Queues an instruction through a form prefilled from `parameters`, and waits for it to reach `state`.
 async fn keep(browser: &Browser, reference: &str, parameters: &str, state: &str) {
     browser.go(&format!("/instructions/new?{parameters}")).await;
     browser.send(&[("reference", reference)]).await;
