@@ -1,4 +1,4 @@
-//! The settlement day: instructions that the desk keeps until they are approved, due, matched and funded.
+//! Queued instructions, which the desk stores until they are approved, due, matched and funded.
 //!
 //! ```text
 //! caller ─► intake, changes ─► book ─► queues ─► attempt ─► settler ─► ledger
@@ -6,11 +6,12 @@
 //!                      store ◄──┘ └── scheduler ◄── journal, holdings ◄──┘
 //! ```
 //! Invariants:
-//! 1. No caller is told, and nothing is sent, what the store does not have durably.
-//! 2. Only the journal says that an instruction has settled.
-//! 3. An instruction is held, amended, cancelled or expires only while no transaction and no offer of it can settle.
-//! 4. All attempts of an instruction use up the same reference, or propose the same terms. So the ledger lets one of them settle.
-//! 5. An instruction is submitted only when the ledger has all changes of its controls, and no desk has stopped it.
+//! 1. Nothing is reported to a caller or sent to the ledger before it is stored durably.
+//! 2. Only the journal determines that an instruction has settled.
+//! 3. An instruction is held, amended, cancelled or expired only while none of its transactions or offers can settle.
+//! 4. All attempts of an instruction consume the same reference, or propose the same terms, so the ledger lets at most
+//!    one of them settle.
+//! 5. An instruction is submitted only when the ledger has all changes to its controls, and no desk has stopped it.
 
 mod hold;
 mod steps;

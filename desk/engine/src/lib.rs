@@ -1,5 +1,6 @@
-//! The engine of a desk: carries out a firm's instructions and files of trades, each reference once, and keeps a journal of its
-//! parties' events. It is a client: what it does, any program can do with the SDK.
+//! The engine of a desk. It executes a firm's instructions and trade files, at most once per reference, and maintains a
+//! journal of its parties' events. It is an ordinary client of the ledger, and does nothing that another application
+//! could not do with the SDK.
 //!
 //! ```text
 //! caller ─► instruction (names, amounts) ─► once for each reference ─► strategy ─► outbox ─► ledger
@@ -7,19 +8,21 @@
 //!   └───────────────── answers, lists, events ◄─ journal ◄─ follower ◄─ the ledger's events ◄──┘
 //! ```
 //! Invariants:
-//! 1. A party's reference settles once. The ledger sees to that while it remembers it, and the journal afterwards. Where
-//!    neither can, every answer that depends on it has a warning.
-//! 2. The journal holds only what the ledger has reported. So desks with the same keys show the same, with the same positions.
-//! 3. A transaction leaves the outbox only when the journal has it on disk, or when it can no longer happen.
-//! 4. No instruction is carried out before its [`Caller`] has recorded it.
-//! 5. The journal answers only while the ledger is known to continue it, and knows what it lacks.
-//! 6. No desk submits a reference whose hold, cancellation or missing approval any desk with its keys has acknowledged as shared.
+//! 1. A party's reference settles at most once. The ledger enforces that while it retains the reference, and the
+//!    journal afterwards. Where neither can, every affected response has a warning.
+//! 2. The journal holds only what the ledger has reported, so desks with the same keys show the same events at the same
+//!    positions.
+//! 3. A transaction leaves the outbox only when the journal has it on disk, or when it can no longer commit.
+//! 4. No instruction is executed before its [`Caller`] has recorded it.
+//! 5. The journal serves queries only while the ledger is verified to extend it, and it records its own gaps.
+//! 6. No desk submits a reference whose hold, cancellation or missing approval any desk with the same keys has
+//!    acknowledged as shared.
 //!
 //! The outside world enters through seams, so that the same code runs in a simulator: the network, calendar time and randomness
 //! through the [`client::Client`], keys through a [`KeyService`], files and blocking work through a [`DeskDisk`], tasks through
 //! [`seams::tasks::spawn`], and timers through `tokio::time`.
 //!
-//! Deliberately absent: HTTP, tokens and the access log.
+//! This crate deliberately knows nothing about HTTP, tokens or the access log.
 
 // Layers: each imports only those above it, and has no inner cycle. A test in `lab/architecture` enforces that.
 mod base;

@@ -1,11 +1,15 @@
-//! What has failed, and what became of files: a database of its own, so that people find it later, also after a restart.
+//! A separate database of failed instructions and file results, so that users can look them up later, even after a
+//! restart.
 //!
 //! Invariants:
-//! 1. Nothing that settles depends on it. A single instruction that succeeds never touches it, and one that fails does not wait for it.
-//! 2. It is bounded: by [`RETENTION`], and by the limits of its two parts.
-//! 3. An entry has what its sender was told. So it is seen only by those who see all that the sender saw.
+//! 1. No settlement depends on this database. A single instruction that succeeds never touches it, and one that fails
+//!    does not wait for it.
+//! 2. Its size is bounded by [`RETENTION`], and by the limits on failures and on files.
+//! 3. An entry contains what was reported to its sender, so it is visible only to callers that may see everything that
+//!    the sender could.
 //!
-//! Deliberately absent: a sync for each entry. An entry survives the process, but a power cut may lose the last seconds.
+//! Entries are deliberately not synced individually. An entry survives a process crash, but a power failure may lose
+//! the last few seconds.
 
 mod terms;
 mod failures;
@@ -36,15 +40,16 @@ pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
 pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, KeptUnder, LineResult, LineResultPage};
 pub use recording::{FileOrigin, FilePart, RecordedFile};
 
-/// Its name in the data directory.
+/// The results database's file name in the data directory.
 pub(crate) const FILE: &str = "results.sqlite";
 const SCHEMA: Schema =
     Schema { name: "results", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
 const AFTER_DAMAGE: &str =
     "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
-/// How long an entry is kept at most.
+/// The maximum time for which an entry is retained.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// An id is a time in milliseconds and a count, so that it tells nobody how many entries others have made.
+/// An id combines a time in milliseconds with a counter, so that it does not reveal how many entries other callers have
+/// created.
 const IDS_PER_MILLISECOND: u64 = 1_000;
 
 const TABLES: &str = "
@@ -67,12 +72,12 @@ const TABLES: &str = "
     CREATE TABLE totals (one INTEGER PRIMARY KEY, failures INTEGER NOT NULL, files INTEGER NOT NULL, bytes INTEGER NOT NULL);
     INSERT INTO totals VALUES (1, 0, 0, 0);";
 
-/// Who has sent an instruction or a file.
+/// The sender of an instruction or a file.
 #[derive(Debug, Clone)]
 pub struct ResultOwner {
-    /// Such as the name of a token.
+    /// The sender's name, such as the name of a token.
     pub name: String,
-    /// What it sees.
+    /// The parties whose data the sender may see.
     pub sight: Sight,
 }
 
@@ -103,15 +108,15 @@ pub struct Results {
     engine: Arc<Engine>,
     last_id: Mutex<u64>,
     unwritten: Arc<Mutex<Vec<failures::NewFailure>>>,
-    /// The files that this process is carrying out.
+    /// The ids of the files that this process is executing.
     running: Mutex<BTreeSet<u64>>,
 }
 
 impl Results {
-    /// Opens the database in the engine's data directory, and makes it if there is none.
+    /// Opens the database in the engine's data directory, creating it if necessary.
     ///
     /// # Errors
-    /// If it cannot be used, or a later program has written it.
+    /// Fails if the database is unusable, or was written by a newer release.
     pub fn open(
         engine: &Arc<Engine>,
         disk: &dyn DeskDisk,
@@ -121,7 +126,7 @@ impl Results {
         let path = folder.join(FILE);
         let (database, last_id) = Database::open(disk, &path, &SCHEMA, |connection, _format| {
             if is_journal_new {
-                // the ledger may be another, which numbers its batches anew
+                // The ledger may be a different one, whose batch numbers start again.
                 connection.execute("UPDATE failures SET batch = 0 WHERE state = 'open'", [])?;
             }
 
@@ -143,19 +148,20 @@ impl Results {
         }))
     }
 
-    /// An id for a file or a failure. Later ones are larger.
+    /// Allocates an id for a file or a failure. Ids always increase.
     pub fn next_id(&self) -> u64 {
         let (now, mut last) = (first_id_at(self.engine.client().now()), lock(&self.last_id));
         *last = now.max(last.saturating_add(1));
         *last
     }
 
-    /// Older entries are not shown, and are deleted with the next write.
+    /// Returns the smallest id within the retention period. Older entries are hidden, and deleted by the next write.
     fn oldest_id(&self) -> u64 {
         oldest_id(self.engine.client().now())
     }
 
-    /// Gives the worker a job, which is one transaction, after all that were given before it. The result need not be awaited.
+    /// Runs a job in one database transaction, after all previously submitted jobs. The job runs even if the result is
+    /// not awaited.
     fn run<T: Send + 'static, J: FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static>(
         &self,
         job: J,
@@ -178,12 +184,13 @@ fn oldest_id(now: LogTime) -> u64 {
     first_id_at(LogTime::from_unix_millis(now.unix_millis().saturating_sub(retention)))
 }
 
-/// The column `audience` of what a sender with this sight has sent.
+/// Encodes a sender's visibility for the `audience` column.
 fn audience_of(sight: &Sight) -> Option<String> {
     sight.confinement().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
 }
 
-/// Whether a reader, given as its own audience, sees all that an entry's sender saw.
+/// Whether a reader may see everything that an entry's sender could. Both arguments are encoded like the `audience`
+/// column.
 fn is_shown(reader: Option<&str>, audience: Option<&str>) -> bool {
     reader.is_none_or(|reader| {
         audience.is_some_and(|parties| !parties.is_empty() && parties.split(' ').all(|party| reader.contains(party)))

@@ -1,4 +1,4 @@
-//! Carries out a file's lines side by side, and reports on them in their order.
+//! Executes a file's lines concurrently, and reports on them in file order.
 //!
 //! ```text
 //! count references ─► plan the lines that share one, and note what they say ─► plan each line, look it up, and begin it
@@ -36,18 +36,19 @@ use crate::model::caller::Caller;
 use crate::model::record::SettlementStatus;
 use crate::settle::settler::Settler;
 
-/// Lines that are under way together: enough to fill the transactions of all strategies.
+/// The maximum number of lines in flight, which is enough to fill the transactions of every strategy.
 const IN_FLIGHT_MAX: u16 = 4_096;
-/// Lines that are read in one visit to another thread.
+/// The number of lines read per call to the blocking thread.
 const LINES_PER_READ: usize = 256;
-/// The newest settlements, among which messages look for their trade under another reference. One page of the journal.
+/// The number of recent settlements that are searched for a message's trade under a different reference. Equals one
+/// page of the journal.
 const COMPARED_MAX: usize = 10_000;
 
-/// Who sends a file, and how.
+/// The sender of a file, and the options of the request.
 #[derive(Debug)]
 pub(super) struct FileSender {
     pub(super) caller: Arc<dyn Caller>,
-    /// The parties whose file it may be.
+    /// The parties that may own the file.
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
     pub(super) keep: bool,
@@ -68,7 +69,7 @@ impl LineSource {
     }
 }
 
-/// One file of one caller.
+/// The state of one execution of a file for one caller.
 #[derive(Debug)]
 pub(super) struct FileSession {
     pub(super) runner: Arc<LineRunner>,
@@ -77,7 +78,7 @@ pub(super) struct FileSession {
     pub(super) dry_run: bool,
     pub(super) keeping: Keeping,
     pub(super) mark: FileMark,
-    /// The runner's, or in a dry run its trial.
+    /// The runner's planner, or a version without side effects in a dry run.
     pub(super) planner: Planner,
     pub(super) began: LogTime,
     pub(super) traits: FileTraits,
@@ -88,7 +89,7 @@ pub(super) struct FileSession {
 
 type BegunLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
 
-/// Carries out the lines of files.
+/// Executes the lines of trade files.
 #[derive(Debug)]
 pub(crate) struct LineRunner {
     spool: Arc<Spool>,
@@ -125,7 +126,7 @@ impl LineRunner {
         })
     }
 
-    /// Returns the reports, and whether the file waits for an approval.
+    /// Starts executing a file. Returns the stream of line reports, and whether the file needs an approval.
     pub(super) async fn begin(
         self: &Arc<Self>,
         FileSender { caller, owners, dry_run, keep, id, began }: FileSender,
@@ -168,7 +169,7 @@ impl LineRunner {
                 feeding.feed(source.lines()?, &begun).await
             };
             if let Err(problem) = fed.await {
-                // if the reader has left, nobody needs to know
+                // The send fails only if the receiver was dropped, so the error can be discarded.
                 drop(begun.send(Err(problem)).await);
             }
         }));
@@ -196,7 +197,7 @@ impl FileSession {
         self.runner.spool.disk().run(job).await?.map_err(spool_failed)
     }
 
-    /// The next lines, each with whether another line may concern it.
+    /// Reads the next lines, each with a flag that says whether other lines of the file may affect it.
     pub(super) async fn read(
         &self,
         mut lines: FileLines<SpoolReader>,
@@ -214,7 +215,7 @@ impl FileSession {
         self.with_index(read).await?.map_err(spool_failed)
     }
 
-    /// Before any line is carried out, notes what those say that may concern others.
+    /// Indexes the lines that may affect other lines. Runs before any line is executed.
     async fn survey(&self, mut lines: FileLines<SpoolReader>) -> Result<(), Problem> {
         let zone = self.runner.day.time_zone();
         let compared =
@@ -245,7 +246,8 @@ impl FileSession {
         }
     }
 
-    /// Plans lines, and looks up what the rest of the file says. Each comes with the references whose order it keeps.
+    /// Plans the lines and looks up the related lines of the file. Returns each line with the references on which it
+    /// must be ordered.
     pub(super) async fn prepare(
         &self,
         read: Vec<(FileLine, bool)>,
@@ -278,13 +280,14 @@ impl FileSession {
         let mut planned = self.with_index(look_up).await?;
         Box::pin(self.find_kept(&mut planned)).await?;
         if planned.iter().any(|(line, _)| LineStop::of(line).is_some()) {
-            // another desk may have proposed them while the file was under way
+            // Another desk may have proposed these trades while the file was being processed.
             self.runner.matcher.follower().until_current().await?;
         }
         Ok(planned)
     }
 
-    /// The passes that come before the reports, if the file is kept. They end when the reader of the reports has left.
+    /// Runs the queueing phases of a queued file, which precede the reports. Stops early if the report receiver is
+    /// dropped.
     async fn keep_all(&self, source: &LineSource, begun: &mpsc::Sender<BegunLine>) -> Result<(), Problem> {
         if self.keeping == Keeping::No || self.dry_run {
             return Ok(());
@@ -302,14 +305,15 @@ impl FileSession {
         Ok(())
     }
 
-    /// Begins each line as soon as it gets a permit. Ends with the file, or when the reader of the reports has left.
+    /// Starts each line as soon as it gets a permit. Returns at the end of the file, or when the report receiver is
+    /// dropped.
     async fn feed(
         self: &Arc<Self>,
         mut lines: FileLines<SpoolReader>,
         begun: &mpsc::Sender<BegunLine>,
     ) -> Result<(), Problem> {
         let (permits, mut stage) = (Arc::new(Semaphore::new(usize::from(IN_FLIGHT_MAX))), LineStage::Move);
-        // for each shared reference, the end of the last line with it
+        // For each shared reference, a token that is cancelled when the latest line with that reference finishes.
         let mut ends: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
             let read;
@@ -351,13 +355,14 @@ impl FileSession {
         }
     }
 
-    /// Waits for a line. All earlier ones have ended, so one that lacked funds is tried again: they may have brought them.
+    /// Waits for a line's report. A line that had insufficient funds is retried, because all earlier lines have now
+    /// finished and may have supplied the funds.
     async fn finish(&self, begun: BegunLine, has_settled: bool) -> Result<LineReport, Problem> {
         let (line, report) =
             begun?.await.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))?;
         let lacked_funds = matches!(report.error, Some(EngineError::Insufficient(_)))
             || report.reason == Some(LineReason::CounterpartyLacks);
-        // not behind the line that withdraws it
+        // Do not retry a proposal after the line that withdraws it.
         Ok(if lacked_funds && has_settled && line.answered_by.is_none() { self.report(&line).await } else { report })
     }
 }

@@ -1,4 +1,4 @@
-//! A firm's saved mappings, in one file of TOML that people may edit. It is read anew for each file of trades.
+//! A firm's saved column mappings, stored in one TOML file that users may edit. The file is reread for each trade file.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -14,10 +14,10 @@ use utoipa::ToSchema;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{EngineError, disk_failed};
 
-/// Asks for no mapping, not even for the one that was saved for the header.
+/// The reserved name that disables mappings, including the mapping saved for the file's header.
 pub(super) const NO_MAPPING: &str = "none";
 const NAME_BYTES_MAX: usize = 64;
-/// Some thousand mappings, in bytes.
+/// The maximum size of the mappings file, which is enough for a few thousand mappings.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Saved options for reading the trade files from one source.
@@ -56,7 +56,7 @@ pub struct SavedMapping {
 }
 
 impl SavedMapping {
-    /// What was used to read a file, under this name.
+    /// Converts the mapping that was used to read a file into a saved mapping called `name`.
     #[must_use]
     pub fn of(name: &str, used: &NamedMapping) -> Self {
         let value = |option| used.answers.value(option).map(str::to_owned);
@@ -73,10 +73,7 @@ impl SavedMapping {
         }
     }
 
-    /// A name as it is kept.
-    ///
-    /// # Errors
-    /// If no mapping can have it.
+    /// Validates a mapping name and returns the normalised form that is stored.
     pub fn valid_name(field: &str, name: &str) -> Result<String, Problem> {
         let name = name.trim().to_ascii_lowercase();
         let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
@@ -113,7 +110,7 @@ impl SavedMapping {
     }
 }
 
-/// The file of mappings. Its calls block on the disk.
+/// The file of saved mappings. The methods block on disk I/O.
 #[derive(Debug)]
 pub struct Mappings {
     disk: Arc<dyn DeskDisk>,
@@ -122,12 +119,12 @@ pub struct Mappings {
 }
 
 impl Mappings {
-    /// The file need not exist.
+    /// Creates a handle to the mappings file, which need not exist yet.
     pub fn new(disk: &Arc<dyn DeskDisk>, file: PathBuf) -> Arc<Self> {
         Arc::new(Self { disk: Arc::clone(disk), file, writing: Mutex::default() })
     }
 
-    /// In the order of their names.
+    /// Returns all saved mappings, sorted by name.
     ///
     /// # Errors
     /// If the file cannot be read, or is invalid.
@@ -135,10 +132,10 @@ impl Mappings {
         self.listed(&self.text()?)
     }
 
-    /// Adds a mapping, or replaces the one with its name. Returns it as it is kept.
+    /// Adds a mapping, or replaces the mapping with the same name. Returns the mapping as stored.
     ///
     /// # Errors
-    /// If it is invalid, another one is for the same header, or the file cannot be used.
+    /// Fails if the mapping is invalid, another mapping has the same header, or the file cannot be read or written.
     pub fn save(&self, mapping: &SavedMapping) -> Result<SavedMapping, EngineError> {
         let new = mapping.parsed()?;
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -162,7 +159,7 @@ impl Mappings {
     /// Removes a mapping.
     ///
     /// # Errors
-    /// If there is none with this name, or the file cannot be used.
+    /// Fails if no mapping has this name, or the file cannot be read or written.
     pub fn remove(&self, name: &str) -> Result<(), Problem> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let (others, Some(_)) = self.without(name)? else { return Err(Problem::not_found("mapping", name)) };
@@ -186,7 +183,8 @@ impl Mappings {
         Ok(all.into_values().collect())
     }
 
-    /// The file with its comments and without this mapping. If it had the mapping, also the comment above that.
+    /// Returns the file's text, including comments, with the mapping `name` removed. If the mapping existed, also
+    /// returns the comment above it.
     fn without(&self, name: &str) -> Result<(String, Option<String>), Problem> {
         let mut document: DocumentMut = self.text()?.parse().map_err(|fault| self.failed(fault))?;
         let key = document.iter().map(|(key, _)| key.to_owned()).find(|key| key.eq_ignore_ascii_case(name));

@@ -1,4 +1,5 @@
-//! What a line means at this desk: its parties and amounts, the instructions for it, and one sentence that says so.
+//! Resolves a file line into a plan: its parties and amounts, the instructions to execute, and a one-sentence
+//! description.
 
 use std::sync::Arc;
 
@@ -21,16 +22,16 @@ use crate::model::reference_forms::forms;
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
 use crate::settle::swap::swap_signers;
 
-/// How long a trade waits for the counterparty's file, unless its line says so. Firms send their files once a day.
+/// How long a trade waits for the counterparty's file by default. Firms send their files once a day.
 pub(super) const TRADE_EXPIRES_IN: &str = "24h";
 
 #[derive(Debug)]
 pub(super) struct LinePlan {
     pub(super) sentence: String,
     pub(super) work: LineWork,
-    /// What moves, as far as the line says it.
+    /// The payments that the line specifies, if any.
     pub(super) legs: Vec<Leg>,
-    /// The references that it uses up.
+    /// The references that the line consumes.
     pub(super) references: Vec<(Party, SettlementReference)>,
 }
 
@@ -39,9 +40,9 @@ pub(super) enum LineWork {
     Instruct(Instruction),
     /// The sides that the caller acts for: one or both.
     Trade(Vec<SideOfTrade>),
-    /// Only looks whether the payer has delivered under this reference.
+    /// Only checks whether the payer has delivered under this reference.
     Await(Leg, SettlementReference),
-    /// Only names what it cancels, and whose that is.
+    /// Cancels an earlier instruction of this party.
     Cancel(Party),
 }
 
@@ -52,11 +53,12 @@ pub(super) struct SideOfTrade {
     pub(super) got: Leg,
     pub(super) reference: SettlementReference,
     pub(super) counterparty_reference: SettlementReference,
-    /// The instruction that proposes it.
+    /// The instruction that proposes the trade.
     pub(super) proposal: Instruction,
 }
 
-/// Lines of one stage are under way together. A line of another stage may build on them, and waits for their end.
+/// The execution stage of a line. Consecutive lines of one stage run concurrently. A line of a different stage may
+/// depend on them, and waits until they finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LineStage {
     Issue,
@@ -116,7 +118,8 @@ pub(super) fn reference_taken(reference: &SettlementReference, record: &Settleme
     ))
 }
 
-/// A symbol may be in other letter case, if only one of the address book is spelled so.
+/// Resolves an asset name from a file. Falls back to a case-insensitive match if exactly one symbol in the address book
+/// matches.
 pub(crate) fn written_asset(book: &AddressBook, name: &str) -> Result<AssetType, NameFault> {
     book.asset(name).or_else(|unknown| {
         let mut alike = book.assets().filter(|known| known.symbol.as_str().eq_ignore_ascii_case(name));
@@ -148,7 +151,7 @@ impl Planner {
         }
     }
 
-    /// The same, but it leaves no record of what it has read.
+    /// Returns a planner for dry runs, which does not record the names that it resolves.
     pub(super) fn trial(&self) -> Self {
         Self { resolver: Arc::new(self.resolver.trial()), ..self.clone() }
     }
@@ -328,7 +331,7 @@ impl Planner {
         }
     }
 
-    /// As instructions take it.
+    /// Formats an amount from a file in the syntax of an instruction.
     fn written_text(&self, amount: &WrittenAmount) -> Result<String, Problem> {
         let book = self.names.book();
         let asset = written_asset(&book, &amount.asset);

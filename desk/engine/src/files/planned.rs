@@ -1,4 +1,4 @@
-//! A line with its plan, the names under which it acts, and what the rest of its file says about it.
+//! A file line with its plan, its parties and references, and its relations to the other lines of the file.
 
 use client::{look_alike, plain_text, quoted_text};
 use ledger::{LogTime, Party};
@@ -19,27 +19,27 @@ use crate::model::written_terms::WrittenTerms;
 pub(super) struct PlannedLine {
     pub(super) number: u64,
     pub(super) reference: Option<String>,
-    /// An instant that has come is `Now`.
+    /// When the line is due. A time that has already passed is stored as `Now`.
     pub(super) due: LineDue,
     pub(super) plan: Result<LinePlan, EngineError>,
     pub(super) message: Option<MessageKeys>,
-    /// The party of a sese.020, even if the request is rejected.
+    /// The party that sent a sese.020 cancellation request, even if the request is rejected.
     pub(super) canceller: Option<Party>,
     pub(super) written: WrittenTerms,
     pub(super) kept: KeptTerms,
-    /// Whether it is kept unless it is already.
+    /// Whether the line should be queued, if it is not queued already.
     pub(super) is_keepable: bool,
-    /// The kept instructions that have its references, by their numbers.
+    /// The party and number of each queued instruction that has one of the line's references.
     pub(super) known: Vec<(Party, u64)>,
-    /// The last line that amends its reference.
+    /// The number of the last line that amends this line's reference.
     pub(super) amended_by: Option<u64>,
-    /// Empty unless that is this one.
+    /// The rows that this line amends. Empty unless `amended_by` is this line.
     pub(super) amended: AmendedRows,
-    /// One for each party that it acts for.
+    /// The line's identity for each party that it acts for.
     pub(super) names: Vec<LineName>,
     pub(super) others: OtherLines,
     pub(super) counterpart: Option<Counterpart>,
-    /// The line that accepts, rejects or withdraws what this one proposes.
+    /// The number of the line that accepts, rejects or withdraws this line's proposal.
     pub(super) answered_by: Option<u64>,
     /// Whether an earlier file has cancelled or held any reference at this desk.
     pub(super) may_be_stopped: bool,
@@ -48,7 +48,8 @@ pub(super) struct PlannedLine {
 }
 
 impl PlannedLine {
-    /// `None` for a line of somebody else, which is no contradiction.
+    /// Returns how the line uses its reference. Returns `None` for a due line of a party that the caller cannot act
+    /// for, because such a line conflicts with nothing.
     pub(super) fn reference_use(&self) -> Option<ReferenceUse> {
         Some(match self.due {
             LineDue::Cancelled => ReferenceUse::Cancels,
@@ -76,7 +77,7 @@ impl PlannedLine {
         self.message.as_ref().map(|message| message.instruction.as_str()).or(self.reference.as_deref())
     }
 
-    /// The references that it says something about, each with its party if that is known.
+    /// Returns the references that the line affects, each with its party if known.
     pub(super) fn keys(&self) -> Vec<(String, Option<Party>)> {
         let plain = |text: &str| plain_text(text).into_owned();
         match &self.plan {
@@ -112,7 +113,7 @@ impl FileSession {
         };
         let (plan, names) =
             planned.await.map_or_else(|error| (Err(error), Vec::new()), |(plan, names)| (Ok(plan), names));
-        // a rejected request cancels nothing, and only keeps the instructions of its own file waiting
+        // A rejected request cancels nothing. It only holds the instructions in its own file.
         let due = if canceller.is_some() && plan.is_err() { LineDue::Held } else { due };
         message.iter_mut().for_each(|message| message.further_names = Vec::new());
         PlannedLine {
@@ -137,13 +138,13 @@ impl FileSession {
         }
     }
 
-    /// Whether the ledger's time has reached an instant that had passed when the file began.
+    /// Whether `instant` had passed when the file started, and log time has reached it too.
     pub(super) async fn has_come(&self, instant: LogTime) -> bool {
         let calendar = self.runner.day.calendar();
         instant <= self.began && calendar.advance_to(instant).await.is_ok() && instant <= calendar.ledger_time()
     }
 
-    /// A message speaks for one party.
+    /// Returns the identity of a message's line. A message acts for only one party.
     async fn names_of_message(&self, plan: &LinePlan, message: &MessageKeys) -> Result<Vec<LineName>, EngineError> {
         let (party, trade) = match (&plan.work, plan.references.first()) {
             (LineWork::Cancel(party), _) => {
@@ -166,7 +167,7 @@ impl FileSession {
         }])
     }
 
-    /// What a party has sent under a reference, of which nothing else is known.
+    /// Builds a line identity from only a party and a reference.
     pub(super) async fn named(&self, party: Party, text: &str, is_message: bool) -> Result<LineName, EngineError> {
         let reference = self.runner.planner.references().known(party, &forms("reference", text)?).await?;
         Ok(LineName { instruction: is_message.then(|| reference.clone()), ..LineName::of_row(party, reference) })
@@ -207,8 +208,8 @@ impl FileSession {
     }
 }
 
-/// Fails if a row was found under the text of another column, which an earlier release or mapping took for its reference. Nobody
-/// can tell whether it is the same again, or a new one with an equal cell.
+/// Fails if a row is on the ledger under the text of another column, which an earlier release or mapping used as the
+/// reference. Such a row could be either a resubmission or a new row with an equal cell.
 fn expect_own_column(written: &str, earlier: &[String], names: &[LineName]) -> Result<(), EngineError> {
     // a misread encoding changes neither digits nor plain ASCII
     let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();

@@ -1,12 +1,14 @@
-//! Lines as kept instructions.
+//! Turns file lines into queued instructions.
 //!
 //! ```text
 //! holds and cancellations ─► amendments ─► new instructions and releases ─► wait until they rest ─► each line's report
 //! ```
-//! Each step is a pass over the whole file, so that nothing settles which a later line stops, and a line is reported only when later
-//! ones have brought its funds. Every step can be repeated: the last does again what has failed before, and so learns why.
+//! Each phase scans the whole file, so that nothing settles that a later line stops, and a line is reported only after
+//! later lines have supplied its funds. Every phase is idempotent. The reporting phase retries whatever failed earlier,
+//! and so obtains the error.
 //!
-//! A line whose reference is kept is treated so in any file. One that has begun without being kept goes on as it began.
+//! A line whose reference is already queued is treated as queued in any file. A line that was started unqueued
+//! continues unqueued.
 
 mod approval;
 mod request;
@@ -29,22 +31,23 @@ use crate::instructions::LineRequest;
 use crate::model::reference_forms::forms;
 use crate::model::request::{KeptChange, KeptRequest};
 
-/// Lines that are kept together, so that their priorities count among them.
+/// The number of lines that are queued together, so that their priorities apply among them.
 const TOGETHER_MAX: usize = 1_024;
-/// Lines whose changes or checks are under way together.
+/// The maximum number of lines whose changes or checks run concurrently.
 const SIDE_BY_SIDE_MAX: usize = 256;
 
-/// Whether a file's new lines are kept.
+/// Whether a file's new lines are queued, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keeping {
     No,
-    /// Its sender has asked for it.
+    /// The sender asked for the file to be queued.
     Asked,
-    /// Only because the file waits for an approval. What is on hold is left to its sender.
+    /// The file is queued only because it needs an approval. Held lines are not queued, and the sender must resend
+    /// them.
     ForApproval,
 }
 
-/// A pass that comes before the reports.
+/// One scan over a queued file, before its lines are reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QueuePass {
     Stop,
@@ -67,24 +70,25 @@ impl PlannedLine {
         self.due == LineDue::Cancelled || matches!(self.others.stop, Some((_, ReferenceUse::Cancels)))
     }
 
-    /// By itself, or by another line. A hold that cannot be read may have any cell in the place of its reference.
+    /// Whether the line is put on hold by itself or by another line. An unreadable hold does not count, because any
+    /// cell may have been mistaken for its reference.
     fn is_held(&self) -> bool {
         (self.due == LineDue::Held && self.plan.is_ok()) || matches!(self.others.stop, Some((_, ReferenceUse::Holds)))
     }
 
-    /// The line that amends it, unless that is this one.
+    /// Returns the number of the other line that amends this line, if any.
     fn superseded_by(&self) -> Option<u64> {
         self.amended_by.filter(|line| *line != self.number)
     }
 
-    /// Whether the file says two things about its reference, and no amendment decides.
+    /// Whether the file has conflicting lines with this reference, and no amendment resolves the conflict.
     fn is_contradicted(&self) -> bool {
         self.others.different.is_some() && self.amended_by.is_none()
     }
 }
 
 impl FileSession {
-    /// Gives each line the kept instructions that have its references.
+    /// Attaches to each line the queued instructions that have its references.
     pub(super) async fn find_kept(&self, lines: &mut [(PlannedLine, Vec<String>)]) -> Result<(), Problem> {
         let is_named =
             |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::Await(..)));
@@ -104,7 +108,7 @@ impl FileSession {
                     .zip(&mut numbers)
                     .filter_map(|(name, number)| Some((name.party, number?)))
                     .collect();
-                // whoever may not act for a party learns nothing of its instructions
+                // A caller that may not act for a party must learn nothing about the party's instructions.
                 line.known.retain(|(party, _)| self.caller.may_act_for(party).is_ok());
             }
             if line.names.is_empty()
@@ -125,7 +129,7 @@ impl FileSession {
         Ok(())
     }
 
-    /// For a line of which only the reference is known.
+    /// Finds the queued instructions for a line of which only the reference is known.
     async fn keepers_of(&self, line: &PlannedLine) -> Result<Vec<(Party, u64)>, Problem> {
         let reference = line.own_reference().and_then(|text| forms("reference", text).ok());
         let Some(reference): Option<SettlementReference> = reference.map(|forms| forms.plain().clone()) else {
@@ -139,7 +143,8 @@ impl FileSession {
         Ok(keepers)
     }
 
-    /// One pass over the file. Returns the instructions that it has found or kept. What fails is left to the line's report.
+    /// Runs one phase over the file, and returns the numbers of the instructions that it found or queued. A line's
+    /// errors are left to its report.
     pub(super) async fn keep(
         &self,
         pass: QueuePass,
@@ -176,18 +181,19 @@ impl FileSession {
         }
     }
 
-    /// Makes the changes of this pass, and returns what the line has to keep anew.
+    /// Applies the line's changes for this phase, and returns the new instruction to queue, if any.
     async fn take_step(&self, pass: QueuePass, line: &PlannedLine) -> Option<KeptRequest> {
         self.change_kept(line, Some(pass)).await.ok()?;
         if pass == QueuePass::Begin { self.new_request(line).await.ok()? } else { None }
     }
 
-    /// Makes the instructions of a line what it wants, or in a dry run checks that. Returns the changes.
+    /// Updates the line's queued instructions to match the line, and returns the changes. A dry run only validates the
+    /// changes.
     async fn change_kept(&self, line: &PlannedLine, only: Option<QueuePass>) -> Result<Vec<KeptChange>, EngineError> {
         let (day, mut made) = (&self.runner.day, Vec::new());
         let mut numbers: Vec<u64> = line.known.iter().map(|(_, number)| *number).collect();
         numbers.dedup();
-        // a line stops its instruction whatever else it says
+        // A hold or cancellation applies regardless of the line's other fields.
         let stop = LineRequest {
             file: self.mark.id,
             cancels: line.is_cancelled(),
@@ -212,7 +218,8 @@ impl FileSession {
                 for change in changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePass::of(change)))
                 {
                     match Box::pin(day.change_by_file(&self.caller, *number, &change, self.mark, self.dry_run)).await {
-                        // it has settled, which its report says. Only the line that asks for a cancellation fails
+                        // The instruction has settled, as its report will say. Only a line that requests a cancellation
+                        // fails.
                         Err(EngineError::InstructionEnded(_)) if is_stop && line.due != LineDue::Cancelled => {}
                         done => done.map(|()| made.push(change))?,
                     }
@@ -223,7 +230,7 @@ impl FileSession {
         Ok(made)
     }
 
-    /// The report on a line that is or becomes a kept instruction. `None` for any other.
+    /// Returns the report for a line that is or becomes a queued instruction, and `None` for any other line.
     pub(super) async fn report_kept(&self, line: &PlannedLine) -> Option<LineReport> {
         if line.known.is_empty() && self.keeping == Keeping::No {
             return None;
@@ -242,7 +249,8 @@ impl FileSession {
         }
     }
 
-    /// Returns whether the line is one of kept instructions.
+    /// Executes the line through the queue and fills in `report`. Returns `false` if the line is not a queued
+    /// instruction.
     async fn decide_kept(&self, line: &PlannedLine, report: &mut LineReport) -> Result<bool, EngineError> {
         let (day, changes) = (&self.runner.day, self.change_kept(line, None).await?);
         let mut own = line.known.first().copied();
@@ -291,7 +299,7 @@ impl FileSession {
         Ok(true)
     }
 
-    /// In a file that is kept, a line that was called off before it was kept is `cancelled` too.
+    /// In a queued file, reports a line that was cancelled before it was queued as `cancelled` too.
     pub(super) fn name_as_kept(&self, mut report: LineReport) -> LineReport {
         if self.keeping == Keeping::Asked && report.status == LineStatus::NotDue {
             match report.reason == Some(LineReason::Cancelled) {

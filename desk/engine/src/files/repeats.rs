@@ -1,6 +1,7 @@
-//! What the lines of a file say about each other's references. It is kept on disk, because a file may have millions.
+//! An index of the lines of a file that share references. The index is stored on disk, because a file may have millions
+//! of lines.
 //!
-//! Only lines that share a reference, and messages, are looked at more closely. Every query reads a bounded number of rows.
+//! Only messages and lines that share a reference are indexed in detail. Every query reads a bounded number of rows.
 
 use std::path::Path;
 
@@ -17,7 +18,8 @@ use super::planned::PlannedLine;
 use super::spool::{SpoolReader, spool_failed};
 use crate::base::disk::DeskDisk;
 
-/// One transaction that never ends, without a journal: pages go to the file only when 2 MiB of cache are full.
+/// The schema of the index. It uses one transaction that never commits and no rollback journal, so pages are written to
+/// the file only when the 2 MiB cache is full.
 const TABLES: &str = "
     PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2048; BEGIN;
     CREATE TABLE names (name TEXT PRIMARY KEY, lines INTEGER NOT NULL) WITHOUT ROWID;
@@ -29,7 +31,7 @@ const TABLES: &str = "
     -- the last line that amends each
     CREATE TABLE amended (name TEXT, party BLOB, line INTEGER NOT NULL, PRIMARY KEY (name, party)) WITHOUT ROWID;";
 
-/// What a line says about its reference.
+/// The effect that a line has on the instruction with its reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReferenceUse {
     Settles,
@@ -39,31 +41,31 @@ pub(super) enum ReferenceUse {
     Cancels,
 }
 
-/// What other lines with the same reference say.
+/// The other lines of a file that have the same reference as a given line.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct OtherLines {
-    /// The one that stops it for longest.
+    /// The line with the strongest stop: a cancellation, then a hold, then a delay.
     pub(super) stop: Option<(u64, ReferenceUse)>,
-    /// One that says something else, or cannot be read.
+    /// A line that has different content, or is unreadable.
     pub(super) different: Option<u64>,
-    /// The first one that says the same.
+    /// The first line with identical content.
     pub(super) same: Option<u64>,
 }
 
-/// What a first look at a file has shown.
+/// Properties of a file that are found in the first scan.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FileTraits {
     pub(super) has_repeats: bool,
     pub(super) has_messages: bool,
     pub(super) has_receipts: bool,
-    /// Whether some line is not due at once.
+    /// Whether any line is held, cancelled or due later.
     pub(super) has_stops: bool,
-    /// Whether some line holds or cancels.
+    /// Whether any line is a hold or a cancellation.
     pub(super) has_holds: bool,
     pub(super) has_amendments: bool,
 }
 
-/// All methods block on the disk.
+/// A temporary SQLite index of one file's lines. All methods block on disk I/O.
 #[derive(Debug)]
 pub(super) struct FileIndex(pub(super) Connection);
 
@@ -79,7 +81,7 @@ impl FileIndex {
         Ok(Self(connection))
     }
 
-    /// Counts the lines of each reference, and notes the proposals that lines answer.
+    /// Counts the lines with each reference, and records the proposals that lines respond to.
     pub(super) fn count(&self, lines: FileLines<SpoolReader>) -> Result<FileTraits, Problem> {
         let mut traits = FileTraits::default();
         for line in lines {
@@ -107,13 +109,13 @@ impl FileIndex {
         Ok(traits)
     }
 
-    /// Whether another line has one of its references.
+    /// Whether another line of the file has one of `line`'s references.
     pub(super) fn is_repeated(&self, line: &FileLine) -> rusqlite::Result<bool> {
         let mut query = self.0.prepare_cached("SELECT 1 FROM names WHERE name = ? AND lines > 1")?;
         names_of(line).into_iter().try_fold(false, |found, name| Ok(found || query.exists([name])?))
     }
 
-    /// Notes what a line says.
+    /// Records how a line uses its references.
     pub(super) fn note(&self, line: &PlannedLine) -> rusqlite::Result<()> {
         let Some(kind) = line.reference_use() else { return Ok(()) };
         let content = if kind == ReferenceUse::Settles { content_of(line) } else { [0; 32] };
@@ -140,7 +142,7 @@ impl FileIndex {
         Ok(found)
     }
 
-    /// What all lines say about a party's reference, compared with this content.
+    /// Returns the lines that use a party's reference, classified by comparing their content hash with `content`.
     pub(super) fn about(&self, name: &str, party: &Party, content: &[u8; 32]) -> rusqlite::Result<OtherLines> {
         let mut found = OtherLines::default();
         let query =
@@ -163,7 +165,7 @@ impl FileIndex {
         Ok(found)
     }
 
-    /// The last line that amends what a line is about.
+    /// Returns the number of the last line that amends one of `line`'s references.
     pub(super) fn amended(&self, line: &PlannedLine) -> rusqlite::Result<Option<u64>> {
         let mut query = self.0.prepare_cached("SELECT line FROM amended WHERE name = ? AND party = ?")?;
         line.keys().into_iter().try_fold(None, |last, (name, party)| {
@@ -208,7 +210,7 @@ pub(super) fn names_of(line: &FileLine) -> Vec<String> {
     names
 }
 
-/// The same for legs in any order.
+/// Hashes `legs` and `extra`. The hash does not depend on the order of the legs.
 pub(super) fn hash_of(legs: &[Leg], besides: &str) -> [u8; 32] {
     let mut parts: Vec<Vec<u8>> = legs.iter().map(canonical_bytes).collect();
     parts.sort();
@@ -216,7 +218,7 @@ pub(super) fn hash_of(legs: &[Leg], besides: &str) -> [u8; 32] {
     blake3::hash(&parts.concat()).into()
 }
 
-/// What two lines with one reference have to agree in.
+/// Hashes the content in which two lines with the same reference must agree.
 pub(super) fn content_of(line: &PlannedLine) -> [u8; 32] {
     match &line.plan {
         Ok(plan) if plan.legs.is_empty() => hash_of(&[], &plan.sentence),

@@ -1,4 +1,4 @@
-//! What became of a line, and the answer file that is made of these reports.
+//! The report on each line of a file, and the response file that is built from these reports.
 
 use std::sync::Arc;
 
@@ -21,56 +21,56 @@ use crate::model::calendar::DeskTimeZone;
 use crate::model::record::SettlementStatus;
 use crate::model::written_terms::WrittenTerms;
 
-/// Reports that are written together at most.
+/// The maximum number of reports that are written as one chunk.
 const REPORTS_PER_CHUNK: usize = 256;
 
-/// What became of one line of a file.
+/// The result of one line of a file.
 #[derive(Debug)]
 pub struct LineReport {
-    /// The line of the file on which it begins, from 1.
+    /// The number of the line on which the row or message starts, counting from 1.
     pub line: u64,
-    /// The reference under which it settles.
+    /// The reference under which the line settles.
     pub reference: Option<String>,
-    /// What it asks for, in one sentence; `None` if it was not understood.
+    /// A one-sentence description of the line, or `None` if the line could not be interpreted.
     pub understood: Option<String>,
-    /// How far it has come.
+    /// The line's settlement status.
     pub status: LineStatus,
-    /// If it is kept and has not settled, this says more than `status`.
+    /// A more detailed status than `status`, if the line is queued and has not settled.
     pub kept: Option<KeptOutcome>,
-    /// Its kept instruction.
+    /// The line's queued instruction.
     pub instruction: Option<Box<KeptView>>,
-    /// Whether its hold, cancellation or other change binds only this desk.
+    /// Whether the line's hold, cancellation or other change applies only at this desk.
     pub local_only: bool,
-    /// The settlement that it has reached.
+    /// The line's open or completed settlement.
     pub settlement: Option<SettlementView>,
-    /// Known only in a dry run.
+    /// Whether the line had already settled. Set only in a dry run.
     pub has_settled_before: bool,
-    /// Why its reference may have settled before, although nobody remembers it.
+    /// Reasons why the line's reference may have settled before, although no record of that is retained.
     pub warnings: Vec<String>,
-    /// Why it has failed.
+    /// The error, if the line failed.
     pub error: Option<EngineError>,
-    /// Why it has not settled, for the codes of ISO 20022.
+    /// Why the line has not settled. Determines the ISO 20022 reason code.
     pub reason: Option<LineReason>,
     /// How the columns or elements were read. Only the first report on a file has it.
     pub reading: Option<Box<TableReading>>,
-    /// What the whole file would move. Only the last report of a dry run has it, if that was asked for.
+    /// The totals that the whole file would move. Set only in the last report of a dry run, and only on request.
     pub sums: Option<Vec<FileSumView>>,
-    /// The party of its message.
+    /// The party that sent the line's message.
     pub(super) party: Option<ledger::Party>,
-    /// What it would move, in a dry run.
+    /// The amounts that the line would move. Set only in a dry run.
     pub(super) movements: Vec<LineMovement>,
-    /// If it has failed: its sender's own reference, and what it asked for.
+    /// The sender's own reference and the terms as written. Set only if the line failed.
     pub(crate) written: Option<Box<(Option<String>, WrittenTerms)>>,
 }
 
 impl LineReport {
-    /// Its status as people read it.
+    /// Returns the line's status as displayed to users.
     #[must_use]
     pub fn status_name(&self) -> &'static str {
         self.kept.map_or(self.status.name(), |kept| kept.status.name())
     }
 
-    /// What was understood and what is wrong, as one text.
+    /// Returns the line's description, error and warnings as one text.
     #[must_use]
     pub fn detail(&self) -> String {
         let parts = [self.understood.clone(), self.error.as_ref().map(EngineError::detail)];
@@ -78,7 +78,8 @@ impl LineReport {
         self.warnings.iter().fold(detail, |detail, warning| format!("{detail}. WARNING: {warning}"))
     }
 
-    /// Adds the warnings of its settlement; or, if it is understood and has none, those for a reference that is taken as unused.
+    /// Adds the warnings of the line's settlement. A valid line without a settlement gets `unused_reference_warnings`
+    /// instead.
     pub(super) fn warned(self, of_unused: &[String]) -> Self {
         let warnings = match &self.settlement {
             Some(settlement) => settlement.warnings.clone(),
@@ -88,7 +89,7 @@ impl LineReport {
         Self { warnings, ..self }
     }
 
-    /// From the journal's event, or else from the queued instruction that has settled.
+    /// Returns the settled amounts, from the journal's event or else from the settled queued instruction.
     fn settled_amounts(&self) -> Option<SettledAmounts> {
         let event = self.settlement.as_ref().filter(|it| it.status == SettlementStatus::Settled).zip(self.party);
         let of_queued = || {
@@ -146,7 +147,8 @@ impl LineReport {
         self.understood = self.understood.take().map(|sentence| format!("{sentence} ({remark})"));
     }
 
-    /// Every report passes through here, so that no hold without a marker looks like one that binds other desks.
+    /// Flags a hold that applies only at this desk. Called for every report, so that a hold without a ledger marker
+    /// never appears to bind other desks.
     pub(super) fn mark_if_local(&mut self) {
         match &self.instruction {
             Some(queued) => self.local_only |= queued.local_only,
@@ -168,7 +170,8 @@ impl LineReport {
         (self.status, self.reason) = (LineStatus::NotDue, Some(reason));
     }
 
-    /// It keeps a settlement that it has reached, such as the proposal of a trade whose acceptance fails.
+    /// Marks the line as failed. Any settlement stays in the report, such as the proposal of a trade whose acceptance
+    /// failed.
     pub(super) fn failed(mut self, error: EngineError) -> Self {
         if self.status == LineStatus::Open {
             self.remark("its proposal stays open");
@@ -181,12 +184,12 @@ impl LineReport {
     }
 }
 
-/// Writes the answer to a file, as a file of the same kind.
+/// Writes the response to a trade file, in the same format as that file.
 #[derive(Debug)]
 pub struct FileAnswer {
-    /// With its charset, for `Content-Type`.
+    /// The value for `Content-Type`, including the charset.
     pub media_type: String,
-    /// `csv` or `xml`.
+    /// The file extension: `csv` or `xml`.
     pub extension: &'static str,
     disk: Arc<dyn DeskDisk>,
     zone: DeskTimeZone,
@@ -211,10 +214,7 @@ impl FileAnswer {
         })
     }
 
-    /// The next bytes of the answer. It has to get every report, in their order.
-    ///
-    /// # Errors
-    /// If the disk fails.
+    /// Returns the next bytes of the response. Must be called with every report, in line order.
     pub async fn add(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
         let outcomes: Vec<LineOutcome> = reports.iter().map(|report| report.outcome(self.zone)).collect();
         let mut writer =
@@ -231,10 +231,7 @@ impl FileAnswer {
         Ok(bytes.into())
     }
 
-    /// The last bytes of the answer.
-    ///
-    /// # Errors
-    /// If the disk fails.
+    /// Returns the last bytes of the response.
     pub async fn finish(self) -> Result<Bytes, Problem> {
         let writer = self.writer.ok_or_else(|| spool_failed("an earlier part of the response could not be written"))?;
         let written = self.disk.run(move || {
@@ -244,7 +241,7 @@ impl FileAnswer {
         written.await?.map_err(spool_failed)
     }
 
-    /// The whole answer, as the reports come. An error is its last item.
+    /// Streams the whole response as the reports arrive. The stream ends after an error.
     pub fn into_stream(
         self,
         reports: impl Stream<Item = Result<LineReport, Problem>> + Send + Unpin + 'static,

@@ -1,4 +1,5 @@
-//! Keeps an upload in a file without a name, which the system frees when its last user is gone, also after a crash.
+//! Stores an upload in an unlinked file, which the operating system frees when its last handle is closed, even after a
+//! crash.
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -16,14 +17,14 @@ use crate::base::error::disk_failed;
 
 /// The largest file, in bytes: some ten million rows, or half a million messages.
 const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// How much is read in one visit to another thread.
+/// The number of bytes read per call to the blocking thread.
 const CHUNK_BYTES: u64 = 256 * 1024;
-/// How much is written at once.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 64 * 1024;
 /// How long an upload may pause.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A file's bytes, which no longer change. Clones share them, and any number can be read at once.
+/// An immutable temporary file. Clones share the file, and can read it concurrently.
 #[derive(Debug, Clone)]
 pub struct SpooledFile {
     disk: Arc<dyn DeskDisk>,
@@ -32,13 +33,13 @@ pub struct SpooledFile {
 }
 
 impl SpooledFile {
-    /// Its length.
+    /// Returns the file's length in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Its bytes, read off the runtime.
+    /// Streams the file's contents, which are read on a blocking thread.
     pub fn chunks(&self) -> impl Stream<Item = Result<Bytes, Problem>> + use<> {
         futures::stream::try_unfold(self.reader(), async |mut reader| {
             let disk = Arc::clone(&reader.spooled.disk);
@@ -72,7 +73,7 @@ impl Spool {
     /// Copies a file into the data directory.
     ///
     /// # Errors
-    /// If it exceeds 1 GiB, breaks off or pauses for a minute, or if the disk fails.
+    /// Fails if the upload exceeds 1 GiB, is interrupted or stalls for a minute, or if the disk fails.
     pub async fn receive<E: Display>(
         &self,
         chunks: impl Stream<Item = Result<Bytes, E>>,
@@ -90,10 +91,7 @@ impl Spool {
         self.store(checked).await
     }
 
-    /// Without limits, for what the desk writes itself.
-    ///
-    /// # Errors
-    /// If a chunk is an error, or the disk fails.
+    /// Stores a stream without size or time limits. Used for content that the desk generates itself.
     pub async fn store(&self, chunks: impl Stream<Item = Result<Bytes, Problem>>) -> Result<SpooledFile, Problem> {
         let (disk, path) = (Arc::clone(&self.disk), self.scratch_path());
         let file = self.disk.run(move || disk.scratch_file(&path)).await?.map_err(spool_failed)?;
@@ -106,7 +104,7 @@ impl Spool {
         Ok(SpooledFile { disk: Arc::clone(&self.disk), file, bytes })
     }
 
-    /// A file with what `write` writes. Blocks on the disk.
+    /// Creates a temporary file from the output of `write`. Blocks on disk I/O.
     pub(super) fn write<T, E: From<io::Error>>(
         &self,
         path: &Path,
@@ -128,7 +126,7 @@ impl Spool {
     }
 }
 
-/// The problem with a file that was read once already.
+/// Builds the error for a failure to read or write the temporary copy of a file.
 pub(super) fn spool_failed(fault: impl Display) -> Problem {
     disk_failed("temporary copy of the file", fault)
 }
@@ -147,7 +145,7 @@ impl Write for SpoolWriter {
     }
 }
 
-/// Has an offset of its own.
+/// A reader of a spooled file, with an independent offset.
 #[derive(Debug)]
 pub(super) struct SpoolReader {
     spooled: SpooledFile,

@@ -1,4 +1,4 @@
-//! What a file would move, by party and asset, and whether the funds are there.
+//! Totals the amounts that a file would move, by party and asset, and compares them with the available funds.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::history::names::Names;
 use crate::model::instruction::InstructionAction;
 use crate::model::sight::Sight;
 
-/// Pairs of a party and an asset that a preview has. A file may name millions.
+/// The maximum number of party and asset pairs in a preview. A file may name millions.
 const SUMS_MAX: usize = 10_000;
 
 /// One party's totals for one asset, across the lines that a file would execute.
@@ -40,7 +40,7 @@ pub struct FileSumView {
     pub depends_on_receipts: bool,
 }
 
-/// What a line adds to a party's sums.
+/// A line's contribution to a party's totals.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum LineMovement {
     Delivers(Leg),
@@ -56,7 +56,8 @@ impl LineMovement {
     }
 }
 
-/// A line counts for the parties that it acts for, and a payment also for its receiver. So two sides of a trade count once each.
+/// Returns a line's movements for the parties that it acts for, and for the receiver of a payment. Each side of a trade
+/// therefore counts once.
 pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovement> {
     use LineMovement::{Delivers, Receives};
     let acts_for = |party: Party| line.names.iter().any(|name| name.party == party);
@@ -73,7 +74,7 @@ pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovem
     }
 }
 
-/// Minor units that are delivered and received. They saturate far above anything that can be held.
+/// The minor units delivered and received, by party and asset. The totals saturate far above any possible balance.
 #[derive(Debug, Default)]
 pub(super) struct FileSums(BTreeMap<(Party, AssetType), [i128; 2]>);
 
@@ -90,7 +91,7 @@ impl FileSums {
         }
     }
 
-    /// In the order of names, with the funds as they are now.
+    /// Returns the totals with the currently available funds, sorted by party and asset name.
     pub(super) async fn views(
         self,
         names: &Names,
@@ -132,7 +133,7 @@ impl FileSums {
     }
 }
 
-/// Whether a party's sums and funds are the caller's business.
+/// Whether the desk holds the party's key and the caller may see the party's totals and funds.
 pub(super) fn is_summed(names: &Names, sight: &Sight, party: &Party) -> bool {
     sight.includes(party) && names.is_own(party)
 }

@@ -1,7 +1,8 @@
 //! Reads and writes amounts such as `1000.50 USD`, with the decimals that the asset's issuer has given.
 //!
-//! A number without a point counts minor units while its asset has no description, and whole units afterwards. So that the same text
-//! never changes its meaning, a point is demanded if the asset was counted in minor units: as the ledger knows, or by this desk.
+//! A number without a decimal point means minor units while its asset has no description, and whole units afterwards.
+//! So that the same text never changes meaning, a decimal point is required if the ledger or this desk knows that the
+//! asset was once counted in minor units.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Display;
@@ -23,18 +24,18 @@ use crate::history::journal::Journal;
 use crate::history::names::Names;
 use crate::model::record::SettlementRecord;
 
-/// How long an asset counts as undescribed before the ledger is asked again, unless a caller wants it sooner.
+/// How long the absence of an asset description is cached, unless a caller expires it sooner.
 const UNDESCRIBED_FOR: Duration = Duration::from_secs(1);
-/// Anybody can send the desk's parties new assets, so what is known of them is dropped at this number.
+/// The cache is cleared at this size, because any party can send new assets to the desk's parties.
 const ASSETS_MAX: usize = 100_000;
 
 #[derive(Debug, Clone)]
 struct KnownAsset {
     status: AssetStatus,
-    /// Whether this desk has read amounts of it in minor units, because it had no description.
+    /// Whether this desk has read amounts of the asset in minor units, because the asset had no description.
     was_counted: bool,
     asked_at: Instant,
-    /// [`Assets::generation`] when the ledger was asked.
+    /// The value of [`Assets::generation`] when the ledger was queried.
     generation: u64,
 }
 
@@ -48,7 +49,7 @@ impl KnownAsset {
             || (self.was_counted && self.decimals().is_some_and(|decimals| decimals > 0))
     }
 
-    /// Why a number without a point is refused, and what to write instead.
+    /// Explains why a number without a decimal point is refused, and what to write instead.
     fn ambiguity(&self, asset: &AssetType, number: &DecimalAmount) -> String {
         let (symbol, decimals) = (asset.symbol, self.decimals().unwrap_or_default());
         let why = if self.status.undescribed_use == UndescribedUse::Used {
@@ -86,7 +87,7 @@ impl AssetDecimals {
     }
 }
 
-/// What the ledger has said about assets.
+/// A cache of asset descriptions from the ledger, used to parse and format amounts.
 #[derive(Debug)]
 pub struct Assets {
     client: Client,
@@ -110,29 +111,25 @@ impl Assets {
         })
     }
 
-    /// From now on, an asset counts as undescribed only once the ledger has said so again. Call it before a request that reads or
-    /// writes amounts, so that it sees every description that was acknowledged before. Single instructions see to that themselves.
+    /// Expires the cache entries of undescribed assets. Call this before a request that reads or writes amounts, so
+    /// that the request sees every description acknowledged earlier. Single instructions refresh their own assets.
     pub fn expire(&self) {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Forgets the descriptions too. For the end of an outage: disks that were put back may lack one, although they have all events.
+    /// Clears the whole cache, including descriptions. Called after an outage, because rolled-back disks may be missing
+    /// a description even if they have all events.
     pub(crate) fn forget_all(&self) {
         self.lock().clear();
     }
 
-    /// What the issuer says about an asset. That it has no description may be a second out of date, but is newer than [`Self::expire`].
-    ///
-    /// # Errors
-    /// If no node answers, or the journal cannot be read.
+    /// Returns the issuer's description of an asset. `None` may be a second out of date, but is newer than the last
+    /// [`Self::expire`].
     pub async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
         Ok(self.recent(asset).await?.status.description)
     }
 
     /// Looks up assets concurrently. Listings must use this, because anybody can send a party hundreds of assets.
-    ///
-    /// # Errors
-    /// As [`Self::description`].
     pub async fn decimals(&self, assets: BTreeSet<AssetType>) -> Result<AssetDecimals, Problem> {
         let look_up = |asset: AssetType| async move {
             self.recent(&asset).await.map(|known| (asset, known.decimals().unwrap_or_default()))
@@ -140,27 +137,18 @@ impl Assets {
         stream::iter(assets).map(look_up).buffered(LOOKUPS_MAX).try_collect().boxed().await.map(AssetDecimals)
     }
 
-    /// As [`Self::decimals`], for the assets of these settlements.
-    ///
-    /// # Errors
-    /// As [`Self::description`].
+    /// Looks up the decimals of all assets in these settlements, as [`Self::decimals`] does.
     pub async fn decimals_in(&self, records: &[SettlementRecord]) -> Result<AssetDecimals, Problem> {
         let assets = records.iter().flat_map(|record| &record.legs).map(|leg| leg.asset).collect();
         self.decimals(assets).await
     }
 
-    /// Learns of the description that an asset has by now.
-    ///
-    /// # Errors
-    /// As [`Self::description`].
+    /// Fetches and caches the asset's current description, unless one is cached already.
     pub async fn learn(&self, asset: &AssetType) -> Result<(), Problem> {
         self.current_status(asset).await.map(drop)
     }
 
     /// Whether [`Self::amount`] refuses a number of this asset that has no decimal point.
-    ///
-    /// # Errors
-    /// As [`Self::description`].
     pub async fn needs_decimal_point(&self, asset: &AssetType) -> Result<bool, Problem> {
         Ok(self.recent(asset).await?.needs_point())
     }
@@ -168,19 +156,19 @@ impl Assets {
     /// Reads `1000.50 USD` or `USD 1000.50`. An asset without a description is counted in minor units.
     ///
     /// # Errors
-    /// If the text is invalid or ambiguous, no node answers, or the journal fails.
+    /// Fails if the text is invalid or ambiguous, no node responds, or the journal fails.
     pub async fn amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
         self.read(field, text, false).await
     }
 
-    /// A trial does not record that the asset was counted in minor units.
+    /// Parses an amount. A dry run does not record that the asset was counted in minor units.
     pub(crate) async fn read(&self, field: &str, text: &str, is_trial: bool) -> Result<(AssetType, Quantity), Problem> {
         let (number, asset) = self.parts(field, text)?;
         let mut known = self.recent(&asset).await?;
         let may_be_outdated = match known.decimals() {
-            // the writer may know of a description that is only moments old, unless it goes on counting as it did before
+            // The sender may know of a very recent description, unless the sender is still counting in minor units.
             None => !known.was_counted || number.has_point(),
-            // a node may have been upgraded since
+            // A node may have been upgraded since the status was cached.
             Some(_) => {
                 known.status.undescribed_use == UndescribedUse::Unknown
                     && known.needs_point()
@@ -204,9 +192,6 @@ impl Assets {
     }
 
     /// Writes minor units as [`Self::amount`] reads them.
-    ///
-    /// # Errors
-    /// If no node answers, or the journal cannot be read.
     pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
         let decimals = self.recent(asset).await?.decimals().unwrap_or_default();
         Ok(self.amount_text_with(decimals, asset, minor_units))
@@ -217,14 +202,14 @@ impl Assets {
         format!("{} {}", with_decimals(&minor_units, decimals), self.names.book().asset_text(asset))
     }
 
-    /// Learns of any description that the asset of an amount has by now. Returns the asset if it has none, and has never been used.
-    /// A text that is no amount is left to [`Self::amount`].
+    /// Refreshes the description of the asset in an amount. Returns the asset if it has no description and has never
+    /// been used. Invalid text is left for [`Self::amount`] to report.
     pub(crate) async fn refresh(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
         let Some((_, asset)) = text.and_then(|text| self.parts("amount", text).ok()) else { return Ok(None) };
         Ok(self.is_blank(&asset).await?.then_some(asset))
     }
 
-    /// The status of an asset at a moment after this call began.
+    /// Returns the status of an asset as of some time after this call started.
     pub(crate) async fn current_status(&self, asset: &AssetType) -> Result<AssetStatus, Problem> {
         let described = self.lock().get(asset).filter(|known| known.decimals().is_some()).map(|it| it.status.clone());
         match described {
@@ -239,8 +224,9 @@ impl Assets {
         Ok(status.description.is_none() && status.undescribed_use == UndescribedUse::Unused)
     }
 
-    /// For an amount that was refused as ambiguous: what it meant before, written with a point, and up to which place in
-    /// the order it meant that, if the ledger has told it. If nobody knows of a use before the description, earlier releases read whole units.
+    /// For an amount that was refused as ambiguous, returns its earlier meaning, written with a decimal point, and the
+    /// log position until which that meaning applied, if the ledger reported it. If no use before the description is
+    /// known, earlier releases read whole units.
     pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
         let (number, asset) = self.parts("amount", text).ok()?;
         let known = self.lock().get(&asset).filter(|known| known.needs_point()).cloned()?;
@@ -283,7 +269,7 @@ impl Assets {
         }
     }
 
-    /// The answer to a question that is sent after this call began. One question at a time is under way for each asset.
+    /// Returns the response to a query that is sent after this call started. At most one query per asset is in flight.
     async fn ask(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
         let questions = self.questions.of(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
         questions.answer(self.query(asset)).await
@@ -307,7 +293,8 @@ impl Assets {
         Ok(known)
     }
 
-    /// Nodes of older programs know only the description. Finding that out is slow, so it is not repeated while there is none.
+    /// Reads an asset's status. Nodes with older binaries report only the description. Detecting such nodes is slow, so
+    /// it is not repeated while the asset has no description.
     async fn status(&self, asset: &AssetType, before: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
         let mut status = AssetStatus::new(None, None);
         if before == Some(&status) && self.client.description(asset, Consistency::Linearizable).await?.is_none() {

@@ -1,9 +1,11 @@
-//! The desk's one calendar: the ledger's time in the desk's time zone.
+//! The desk's business calendar, based on log time in the desk's time zone.
 //!
-//! Invariant: a date is decided by a log time that the ledger has reported. The local clock only decides when to ask.
+//! Invariant: a date is determined by a log time that the ledger has reported. The local clock only determines when to
+//! query the ledger.
 //!
-//! An idle ledger's time stands still. The desk advances it on demand with a transaction that has already expired. The ledger orders
-//! and rejects that in a new batch, whose time is subject to the nodes' clock guards.
+//! Log time does not advance on an idle ledger. The desk advances it on demand by submitting a transaction that has
+//! already expired. The ledger sequences and rejects the transaction in a new batch, whose time is subject to the
+//! nodes' clock guards.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,11 +35,11 @@ const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
 struct Calibration {
     at: Instant,
     local: LogTime,
-    /// Added to the local clock, it gives the ledger's.
+    /// The offset to add to the local clock to get the ledger's clock.
     offset_ms: i64,
 }
 
-/// Tells the business date.
+/// Determines the current business date from log time.
 #[derive(Debug)]
 pub(crate) struct Calendar {
     client: Client,
@@ -46,7 +48,7 @@ pub(crate) struct Calendar {
     /// The latest log time seen, in milliseconds.
     latest: AtomicU64,
     calibration: Mutex<Option<Calibration>>,
-    /// One request to the ledger at a time.
+    /// Allows only one request to advance log time to be in flight.
     advancing: tokio::sync::Mutex<()>,
 }
 
@@ -84,13 +86,13 @@ impl Calendar {
         self.days().on_or_after(date.unwrap_or_default().max(self.today()))
     }
 
-    /// Brings [`Self::today`] up to date on an idle ledger. That usually costs nothing.
+    /// Brings [`Self::today`] up to date on an idle ledger. Usually needs no request.
     pub(crate) async fn refresh(&self) -> Result<(), Problem> {
         let expected = self.zone().date_at(self.estimate());
         if expected > self.today() { self.advance_to(self.zone().start_of(expected)).await } else { Ok(()) }
     }
 
-    /// The time for histories: the local clock, corrected if it is known to be wrong.
+    /// Returns a timestamp for history entries: the local time, corrected if the local clock is known to be wrong.
     pub(crate) fn timestamp(&self) -> LogTime {
         let (local, estimate) = (self.client.now(), self.estimate());
         if local.unix_millis().abs_diff(estimate.unix_millis()) > JUMP_MS { estimate } else { local }
@@ -101,18 +103,19 @@ impl Calendar {
         self.advance_if(|| self.ledger_time() < time && time <= self.estimate()).await
     }
 
-    /// Compares the clocks after a start or a jump. Otherwise a slow local clock would never ask for the next day.
+    /// Compares the local clock with the ledger's after startup or a clock jump. Otherwise a desk with a slow clock
+    /// would never advance the ledger to the next day.
     pub(crate) async fn calibrate(&self) -> Result<(), Problem> {
         self.advance_if(|| self.offset_ms().is_none()).await
     }
 
-    /// What the nodes' clocks probably show.
+    /// Estimates the current time on the nodes' clocks.
     pub(crate) fn estimate(&self) -> LogTime {
         let corrected = self.client.now().unix_millis().saturating_add_signed(self.offset_ms().unwrap_or_default());
         LogTime::from_unix_millis(corrected).max(self.ledger_time())
     }
 
-    /// `None` if the local clock has not been compared with the ledger's, or has jumped since.
+    /// Returns the ledger's clock offset, or `None` if the local clock has not been calibrated or has jumped since.
     fn offset_ms(&self) -> Option<i64> {
         let (local, mut known) = (self.client.now(), self.calibration.lock().unwrap_or_else(PoisonError::into_inner));
         known.take_if(|it| {
@@ -156,7 +159,7 @@ impl Calendar {
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => return Err(problem.into()),
         };
         self.observe(time);
-        // an upper bound, so that the desk asks too early rather than too late
+        // Use an upper bound, so that the desk queries the ledger too early rather than too late.
         let (ledger, local) = (time.plus_millis(millis(sent_at.elapsed())), self.client.now());
         let offset_ms = ledger.unix_millis().wrapping_sub(local.unix_millis()).cast_signed();
         *self.calibration.lock().unwrap_or_else(PoisonError::into_inner) =

@@ -1,4 +1,4 @@
-//! Follows the ledger's events into the journal, from whichever node answers.
+//! Streams the ledger's events into the journal, from any node that responds.
 
 mod continuity;
 mod open_proposals;
@@ -31,20 +31,20 @@ pub(crate) use continuity::kept_beginning;
 use continuity::{JournalEnd, LedgerContinuity};
 use resume::Resumption;
 
-/// After this much silence, the follower asks whether its node has fallen behind.
+/// After this long without a batch, the follower checks whether its node has fallen behind.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause before it connects again.
+/// The delay before the follower reconnects.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
-/// Batches that one commit of the journal takes at most.
+/// The maximum number of batches in one journal commit.
 const BATCHES_MAX: usize = 64;
-/// Progress without events is written this rarely, because it can be made again.
+/// The interval at which progress without events is saved. It can be long, because lost progress is simply reread.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a read waits for the journal.
+/// How long a read waits for the journal to catch up with the ledger.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a read waits that the journal can answer alone.
+/// How long a read that needs only the journal waits for confirmation that the journal is current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the follower has left a node.
+/// Why the follower stopped reading from a node.
 enum Interruption {
     Problem(Problem),
     Fault(DeskFault),
@@ -62,13 +62,13 @@ impl From<Problem> for Interruption {
 
 fn journal_failed(problem: Problem) -> Interruption {
     match problem.kind == ProblemKind::Overloaded {
-        // another program has locked it
+        // Another process has locked the journal.
         true => Interruption::Problem(problem),
         false => Interruption::Fault(DeskFault::Journal(problem)),
     }
 }
 
-/// Writes the ledger's events into the journal, and tells how far it has come.
+/// Writes the ledger's events into the journal, and publishes its progress.
 #[derive(Debug)]
 pub struct Follower {
     client: Client,
@@ -78,20 +78,21 @@ pub struct Follower {
     pulse: Arc<Pulse>,
     /// The last batch whose events the journal has.
     reached: watch::Sender<u64>,
-    /// The ledger's last batch.
+    /// A shared query for the number of the ledger's latest batch.
     newest: SharedRead<Result<u64, Problem>>,
-    /// Whether the ledger has been found to continue the journal.
+    /// Whether the ledger's history has been verified to extend the journal's.
     is_own_ledger: watch::Sender<bool>,
-    /// Whether the operator says so, for a ledger that has pruned what would tell.
+    /// Whether the operator has asserted that the ledger extends the journal, in case the history needed to verify that
+    /// was pruned.
     is_vouched_for: AtomicBool,
-    /// The parties whose gaps the journal has noted.
+    /// The followed parties whose gaps the journal has recorded.
     recorded: watch::Sender<BTreeSet<Party>>,
     outage: Mutex<Option<String>>,
-    /// When it last received a batch, or found that there is no new one.
+    /// When the follower last received a batch, or confirmed that there is no new batch.
     heard_at: Mutex<Option<Instant>>,
-    /// Wakes those who wait for terms to be proposed.
+    /// Wakes the tasks that are waiting for particular terms to be proposed.
     awaited: Keyed<Notify>,
-    /// A party that is known to nobody. A stream of its events reports only progress, also on a private ledger.
+    /// A random party that never has events. Its event stream reports only progress, even on a private ledger.
     nobody: Party,
 }
 
@@ -128,38 +129,39 @@ impl Follower {
         *self.reached.borrow()
     }
 
-    /// No event that the journal has yet to read has a smaller position.
+    /// Returns a lower bound on the position of any event that the journal has yet to read.
     pub(crate) fn reached_position(&self) -> u64 {
         let gap_ends = self.journal.gaps().iter().map(|gap| gap.until.sequence).max();
         first_position_of(self.pulse.size().max(gap_ends.unwrap_or_default()))
     }
 
-    /// Follows [`Self::reached`].
+    /// Subscribes to changes of [`Self::reached_batch`].
     pub fn watch_reached(&self) -> watch::Receiver<u64> {
         self.reached.subscribe()
     }
 
-    /// Whether the journal has every payment, proposal and acceptance of a party in the batches before `before_batch`, as far as it
-    /// has [reached](Self::reached) them.
+    /// Whether the journal has every payment, proposal and acceptance of `party` in the batches before `before_batch`,
+    /// up to [`Self::reached_batch`].
     pub fn has_all_of(&self, party: &Party, before_batch: u64) -> bool {
-        // a key that the desk has just made has no past
+        // A key that the desk has just generated has no history.
         let is_new = || self.is_verified() && self.names.is_own(party) && !self.names.has_lapsed(party);
         let is_recorded = self.recorded.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
     }
 
-    /// Follows the parties whose events the journal gets, and whose gaps it has noted.
+    /// Subscribes to the set of followed parties whose gaps the journal has recorded.
     pub(crate) fn watch_recorded(&self) -> watch::Receiver<BTreeSet<Party>> {
         self.recorded.subscribe()
     }
 
-    /// A party whose streams report only progress.
+    /// Returns a party without events, whose event stream reports only progress.
     pub(crate) const fn nobody(&self) -> Party {
         self.nobody
     }
 
-    /// Whether the ledger's history up to `newest` has a head; `None` if it has pruned what would tell.
+    /// Whether the ledger's history up to `newest` contains `head`. Returns `None` if the history needed to decide was
+    /// pruned.
     pub(crate) async fn has_head(
         &self,
         head: Head,
@@ -176,7 +178,8 @@ impl Follower {
         })
     }
 
-    /// Takes the operator's word that the ledger has all events of the journal, if it has pruned what would tell.
+    /// Accepts the operator's assertion that the ledger has all events of the journal, in case pruning makes that
+    /// impossible to verify.
     pub fn vouch_for_ledger(&self) {
         self.is_vouched_for.store(true, Ordering::Relaxed);
     }
@@ -193,7 +196,7 @@ impl Follower {
     /// Waits until the journal has everything that the ledger has acknowledged so far.
     ///
     /// # Errors
-    /// If no node answers, or the journal stays behind.
+    /// Fails if no node responds, or the journal does not catch up in time.
     pub async fn until_current(&self) -> Result<(), Problem> {
         if is_planted(Flaw::JournalTakenAsCurrent) {
             return Ok(());
@@ -204,7 +207,8 @@ impl Follower {
         timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(late)
     }
 
-    /// As [`Self::until_current`], for a read that the journal can answer alone. Returns a warning if it has to.
+    /// Waits briefly for the journal to become current, for a read that needs only the journal. Returns a warning if
+    /// the result may be stale.
     pub(crate) async fn confirm(&self) -> Option<String> {
         let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
         (!is_current).then(|| {
@@ -216,17 +220,18 @@ impl Follower {
         })
     }
 
-    /// Waits until the ledger has been found to continue the journal.
+    /// Waits until the ledger's history has been verified to extend the journal's.
     pub(crate) async fn until_ledger_is_verified(&self) {
         drop(self.is_own_ledger.subscribe().wait_for(|is_own| *is_own).await);
     }
 
-    /// Is notified when the journal gets a proposal of these terms.
+    /// Returns a handle that is notified when the journal receives a proposal of these terms.
     pub(crate) fn watch_proposal(&self, terms: &TermsId) -> KeyedRef<'_, Notify> {
         self.awaited.of(*terms.as_bytes())
     }
 
-    /// The time since it last received a batch or confirmed that the journal is current; zero before its first contact.
+    /// Returns the time since the follower last received a batch or confirmed that the journal is current. Zero before
+    /// the first contact.
     pub fn silence(&self) -> Duration {
         self.heard_at().map(|at| at.elapsed()).unwrap_or_default()
     }
@@ -235,12 +240,12 @@ impl Follower {
         self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why it does not follow the ledger at the moment.
+    /// Returns the reason why the desk is currently not following the ledger, if any.
     pub(crate) fn outage(&self) -> Option<String> {
         self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns only if it cannot go on.
+    /// Follows the ledger, reconnecting as needed. Returns only on a fatal fault.
     pub(crate) async fn run(&self) -> DeskFault {
         let mut followed = match self.journal.followed().await {
             Ok(followed) => followed,
@@ -258,7 +263,7 @@ impl Follower {
         }
     }
 
-    /// Returns without an error if it should connect again at once.
+    /// Streams events from one node. Returns `Ok` if the follower should reconnect immediately.
     async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), Interruption> {
         let mut parties = self.names.watch_followed();
         let wanted = parties.borrow_and_update().clone();
@@ -278,12 +283,12 @@ impl Follower {
         self.heard_at().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
-            // the ledger has got its first incarnation, which the journal has to note
+            // The ledger has been assigned its first incarnation, which the journal must record.
             if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != life.incarnation {
                 return Ok(());
             }
             let received = tokio::select! {
-                // what the node has filtered for fewer parties is dropped, and asked for again
+                // Events that the node filtered for the old set of parties are dropped, and requested again.
                 biased;
                 _changed = parties.changed() => return Ok(()),
                 received = timeout(IDLE_TIMEOUT, events.next()) => received,
@@ -319,7 +324,7 @@ impl Follower {
             followed.head = Some(head);
             self.reached.send_replace(head.batch);
             *self.heard_at() = Some(Instant::now());
-            // instructions have moved to the leader, which knows of a commit some milliseconds before the others
+            // Submissions have moved to the leader, which sees a commit a few milliseconds before the other nodes.
             if self.client.endpoint_in_use() != endpoint {
                 return Ok(());
             }
@@ -337,7 +342,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Logs only when an outage begins and ends.
+    /// Records the current outage, and logs only when an outage starts or ends.
     fn set_outage(&self, outage: Option<String>) {
         let mut known = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
         match (&*known, &outage) {

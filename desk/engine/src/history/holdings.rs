@@ -1,4 +1,5 @@
-//! Sums of what a party holds. A party that only receives has a position for every payment, so its sums can take seconds.
+//! Computes a party's balances. A party that only receives has one position per payment, so summing them can take
+//! seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,27 +14,28 @@ use tokio::time::Instant;
 
 use crate::base::pulse::Pulse;
 
-/// The pause after a count is this many times as long as the count, so that an open page takes little from the instructions.
+/// The pause after a balance computation, as a multiple of its duration, so that an open web UI takes few resources
+/// from instructions.
 const PAUSE_FACTOR: u32 = 9;
 
-/// What a party holds of one asset.
+/// A party's balance of one asset.
 #[derive(Debug, Default)]
 pub struct HeldAsset {
-    /// What it can pay.
+    /// The amount that is available to spend.
     pub free: Total,
-    /// What its open proposals lock.
+    /// The amount that is locked by the party's open proposals.
     pub locked: Total,
     /// When the first and the last lock expire.
     pub until: Option<(LogTime, LogTime)>,
 }
 
-/// All that a party holds.
+/// A party's balances, by asset.
 pub type HeldAssets = BTreeMap<AssetType, HeldAsset>;
 
-/// Sums of live outputs. Of a position it keeps only 16 bytes, because there may be millions.
+/// Running totals of unspent outputs. Stores only 16 bytes per position, because there may be millions.
 #[derive(Debug, Default)]
 struct HoldingTally {
-    /// Half of each identifier, which is a hash.
+    /// The first half of each position's output id, which is a hash.
     positions: BTreeSet<u128>,
     /// The sum and the number of each asset's positions.
     free: BTreeMap<AssetType, (Total, usize)>,
@@ -85,40 +87,40 @@ impl HoldingTally {
     }
 }
 
-/// The sums that can be shown without waiting. They are never partial.
+/// The balances that can be shown without waiting. They are never partial sums.
 #[derive(Debug)]
 pub enum KnownSums {
-    /// As far as the desk has followed the ledger.
+    /// The balances are current, as far as the desk has followed the ledger.
     Current(Arc<HeldAssets>),
-    /// The ledger has moved on since they were counted at this time.
+    /// The balances were computed at this time, and the ledger has advanced since.
     AsOf(Arc<HeldAssets>, LogTime),
-    /// The first count is under way.
+    /// The first computation is still running.
     Counting,
 }
 
 #[derive(Debug)]
 struct PartyCounts {
     last: Option<HoldingCount>,
-    /// When the next may begin; `None` while one runs.
+    /// When the next computation may start, or `None` while one is running.
     next_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
 struct HoldingCount {
     sums: Arc<HeldAssets>,
-    /// The ledger's size and time when it began.
+    /// The ledger's size when the computation started, at `time`.
     size: Sequence,
     time: LogTime,
 }
 
-/// Sums of what parties hold.
+/// Computes and caches the balances of parties.
 #[derive(Debug)]
 pub struct Holdings {
     client: Client,
     pulse: Arc<Pulse>,
-    /// The counts of parties with too many outputs to read for every screen.
+    /// The cached balances of parties that have too many outputs to read on every page load.
     by_party: Mutex<BTreeMap<Party, PartyCounts>>,
-    /// One count at a time.
+    /// Allows only one background computation at a time.
     counting: tokio::sync::Mutex<()>,
 }
 
@@ -136,24 +138,19 @@ impl Holdings {
         self.by_party.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a party holds at one moment.
-    ///
-    /// # Errors
-    /// If no node answers.
+    /// Returns a party's balances at a single point in time.
     pub async fn sums(&self, party: &Party) -> Result<HeldAssets, Problem> {
         Ok(self.sums_with_head(party).await?.0)
     }
 
-    /// The same, with the head of that moment.
+    /// Returns a party's balances, and the head at which they were read.
     pub(crate) async fn sums_with_head(&self, party: &Party) -> Result<(HeldAssets, Head), Problem> {
         let (tally, head) = accumulate::<HoldingTally>(&self.client, party).await?;
         Ok((tally.into_sums(), head))
     }
 
-    /// Begins a count in the background if one is needed and due.
-    ///
-    /// # Errors
-    /// If no node answers.
+    /// Returns the balances that are available immediately, and starts a background computation if one is needed and
+    /// due.
     pub async fn known_sums(self: &Arc<Self>, party: &Party) -> Result<KnownSums, Problem> {
         let size = self.pulse.size();
         let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(size)).await?;
@@ -180,7 +177,7 @@ impl Holdings {
         let sums = self.sums(&party).await.map(Arc::new);
         if let Some(counts) = self.lock().get_mut(&party) {
             counts.next_at = Some(Instant::now());
-            // the screen itself says so if no node answers
+            // The error is ignored, because the web UI itself reports that no node responds.
             if let Ok(sums) = sums {
                 counts.last = Some(HoldingCount { sums, size, time });
                 counts.next_at = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);

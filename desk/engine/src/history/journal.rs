@@ -38,24 +38,26 @@ pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, So
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};
 
-/// The events of the followed parties. Calls are carried out in their order.
+/// Stores the events of the followed parties. Calls are executed in the order in which they are made.
 #[derive(Debug)]
 pub struct Journal {
     database: Database,
     has_forgotten: Arc<AtomicBool>,
     has_unnamed: Arc<AtomicBool>,
     gaps: watch::Sender<Arc<Vec<JournalGap>>>,
-    /// Whether the ledger is known to continue it. Until then, it answers nothing.
+    /// Whether the ledger has been verified to extend the journal. Until then, queries fail.
     is_verified: AtomicBool,
     /// Whether events have been added since the last checkpoint.
     has_grown: AtomicBool,
-    /// Counts the gaps after which proposals were taken from the ledger's state, perhaps behind what a reader has read.
+    /// How many times proposals were imported from the ledger's state after a gap, possibly at positions that a reader
+    /// has already passed.
     adoptions: AtomicU64,
     markers: Arc<MarkerIndex>,
 }
 
 impl Journal {
-    /// With `set_aside_at`, an existing journal is renamed after that time, and a new one begins.
+    /// Opens the journal. With `set_aside_at`, an existing journal is renamed with that timestamp, and a new journal is
+    /// created.
     pub(crate) fn open(
         disk: &dyn DeskDisk,
         path: &Path,
@@ -86,17 +88,11 @@ impl Journal {
     }
 
     /// A page of settlements or of events.
-    ///
-    /// # Errors
-    /// If the journal cannot be read.
     pub async fn search(&self, search: JournalSearch) -> Result<JournalPage, Problem> {
         self.run(move |tables| tables.search(&search)).await
     }
 
     /// The last events of the settlement that has an event at this position, oldest first.
-    ///
-    /// # Errors
-    /// If the journal cannot be read.
     pub async fn history_of(&self, position: u64) -> Result<Vec<SettlementRecord>, Problem> {
         self.run(move |tables| tables.history_of(position)).await
     }
@@ -111,9 +107,6 @@ impl Journal {
     }
 
     /// The position of the newest event, if there is any.
-    ///
-    /// # Errors
-    /// If the journal cannot be read.
     pub async fn last_position(&self) -> Result<Option<u64>, Problem> {
         Ok(self.last_event().await?.map(|record| record.position))
     }
@@ -126,7 +119,8 @@ impl Journal {
         self.run(move |tables| tables.at(position)).await
     }
 
-    /// The settlement of a party's reference, as it is now. Fails if the reference was sent, and its outcome is lost.
+    /// Returns the current state of the settlement with a party's reference. Fails if the reference was submitted and
+    /// its outcome was pruned.
     pub(crate) async fn of_reference(
         &self,
         party: Party,
@@ -146,7 +140,7 @@ impl Journal {
         }
     }
 
-    /// Whether it knows nothing of any of these references.
+    /// Whether the journal has no record of any of these references.
     pub(crate) async fn are_unused(&self, references: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
         self.run(move |tables| {
             references.iter().try_fold(true, |so_far, (party, reference)| {
@@ -176,7 +170,7 @@ impl Journal {
         self.is_verified.store(is_verified, Ordering::Relaxed);
     }
 
-    /// Fails unless the ledger is known to continue the journal.
+    /// Fails unless the ledger has been verified to extend the journal.
     pub(crate) fn expect_verified(&self) -> Result<(), Problem> {
         let unknown = || {
             Problem::new(ProblemKind::Starting, "the desk has not yet confirmed that the ledger matches its journal")
@@ -190,7 +184,7 @@ impl Journal {
         self.add_until(batches, head).await
     }
 
-    /// Adds events of batches that the journal has passed.
+    /// Backfills events from batches that the journal has already moved past.
     pub(crate) async fn add_past(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
         self.add_until(batches, None).await
     }
@@ -199,7 +193,7 @@ impl Journal {
         self.has_grown.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
         let (published, markers) = (self.gaps.clone(), Arc::clone(&self.markers));
         let add = move |tables: &JournalTables<'_>| {
-            // in this job, so that a query for an indexed marker runs after its row is written
+            // Index the markers within this job, so that a query for an indexed marker runs after its row is written.
             batches.iter().flat_map(|batch| &batch.events).for_each(|event| markers.add(event));
             if tables.add(&batches, head.as_ref())? {
                 published.send_replace(Arc::new(tables.gaps()?));
@@ -209,7 +203,7 @@ impl Journal {
         self.run_unverified(add).await
     }
 
-    /// Moves the last changes into the journal's own file, so that a plain copy of it has them.
+    /// Checkpoints the write-ahead log, so that a plain copy of the journal file includes the latest changes.
     pub(crate) async fn checkpoint(&self) -> Result<(), Problem> {
         match self.has_grown.swap(false, Ordering::Relaxed) {
             true => self.run_unverified(|tables| file::checkpoint(tables.connection)).await,
@@ -233,7 +227,7 @@ impl Journal {
         self.run(move |tables| tables.set_counted(&asset)).await
     }
 
-    /// Runs a job, after all that were given before it.
+    /// Runs a database job after all previously submitted jobs. Fails if the journal is not verified yet.
     async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
@@ -242,7 +236,8 @@ impl Journal {
         self.run_unverified(job).await
     }
 
-    /// The same, for those who find out whether the ledger continues the journal.
+    /// Runs a database job even if the journal is not verified against the ledger yet. The verification itself needs
+    /// this.
     async fn run_unverified<T: Send + 'static>(
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,

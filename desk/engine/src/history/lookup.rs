@@ -15,21 +15,21 @@ use crate::model::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::model::reference_forms::forms;
 use crate::model::sight::Sight;
 
-/// Parties for which the ledger is asked together.
+/// The maximum number of parties that are looked up on the ledger concurrently.
 const LOOKUPS_MAX: usize = 16;
 
 /// The settlement of a reference.
 #[derive(Debug, Clone)]
 pub struct FoundSettlement {
-    /// Whose reference it is.
+    /// The party that owns the reference.
     pub party: Party,
     /// The settlement as it is now.
     pub record: SettlementRecord,
-    /// Says so if the ledger could not confirm it.
+    /// A warning, if the ledger could not confirm that the record is current.
     pub warning: Option<String>,
 }
 
-/// Finds settlements.
+/// Finds settlements by reference, in the journal or on the ledger.
 #[derive(Debug)]
 pub struct Lookup {
     client: Client,
@@ -56,10 +56,7 @@ impl Lookup {
         })
     }
 
-    /// Reads the conditions of a search.
-    ///
-    /// # Errors
-    /// If one is invalid.
+    /// Parses search parameters into a filter.
     pub fn filter(
         &self,
         sight: &Sight,
@@ -78,7 +75,8 @@ impl Lookup {
         })
     }
 
-    /// Finds everything that the ledger had acknowledged before the call, also through another desk.
+    /// Finds the settlement with a reference. Sees everything that the ledger acknowledged before the call, including
+    /// through another desk.
     ///
     /// # Errors
     /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
@@ -100,9 +98,6 @@ impl Lookup {
 
     /// As [`Self::by_reference`], for a caller that needs the receipt next. The nodes sign while the leader confirms the lookup, which
     /// saves a round trip.
-    ///
-    /// # Errors
-    /// As [`Self::by_reference`].
     pub async fn for_receipt(
         &self,
         sight: &Sight,
@@ -148,7 +143,7 @@ impl Lookup {
         }
         match found.as_slice() {
             [] => {
-                // without its pass, the ledger has not shown a party's own references
+                // Without a party's read credential, the ledger does not reveal the party's references.
                 let mut followed = unchecked.iter().filter(|party| self.names.is_followed(party));
                 followed.try_for_each(|party| self.names.expect_readable(party))?;
                 let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
@@ -170,7 +165,8 @@ impl Lookup {
         }
     }
 
-    /// The settlements to which the named party, or else any of the desk's, has given a reference.
+    /// Returns the journal's settlements for which the named party, or else any of the desk's parties, used
+    /// `reference`.
     async fn given(
         &self,
         sight: &Sight,
@@ -196,7 +192,7 @@ impl Lookup {
         parties
     }
 
-    /// Whether the journal may lack a reference of the party.
+    /// Whether the journal may be missing a reference of the party.
     pub(crate) fn has_gaps(&self, party: &Party) -> bool {
         !self.follower.has_all_of(party, u64::MAX)
     }
@@ -234,8 +230,8 @@ impl Lookup {
         self.find(party, reference).await
     }
 
-    /// As [`Self::find`], for a settlement in which `own`, a party of the desk, takes part. It finds what the journal has or would
-    /// have without its gaps, and asks no node if there are none.
+    /// Like [`Self::find`], for a settlement that involves the desk's party `own_party`. Queries the ledger only if the
+    /// journal has gaps for that party.
     pub(crate) async fn recall(
         &self,
         own: Party,
@@ -245,7 +241,8 @@ impl Lookup {
         Ok(self.recall_or_pruned(own, party, reference).await?.0)
     }
 
-    /// As [`Self::recall`]. If the ledger was asked, it also returns which references that has pruned.
+    /// Like [`Self::find_recorded`], but also returns which references the ledger has pruned, if the ledger was
+    /// queried.
     pub(crate) async fn recall_or_pruned(
         &self,
         own: Party,
@@ -267,7 +264,8 @@ impl Lookup {
         .await
     }
 
-    /// Asks any node that has the journal's gaps, so that the leader is not asked about every new reference.
+    /// Reads a reference's status from any node that has applied the batches in the journal's gaps, so that the leader
+    /// is not queried for every new reference.
     pub(crate) async fn status_after_gaps(
         &self,
         party: Party,
@@ -277,7 +275,8 @@ impl Lookup {
         self.client.reference_status(&party, reference, Consistency::AtLeast(end)).await
     }
 
-    /// As [`Self::recall`], for several references of the desk's parties. New ones take one visit to the journal together.
+    /// Like [`Self::find_recorded`], for several references of the desk's parties. If all are unused, one journal call
+    /// is enough.
     pub(crate) async fn recall_all(
         &self,
         references: &[(Party, SettlementReference)],
@@ -292,7 +291,8 @@ impl Lookup {
         Ok(found)
     }
 
-    /// What the journal has. If it has lost an outcome or the end of a proposal, the ledger may remember them.
+    /// Looks up a reference in the journal. If the journal is missing the outcome or the end of a proposal, queries the
+    /// ledger, which may still retain it.
     async fn in_journal(
         &self,
         party: Party,
@@ -344,7 +344,7 @@ impl Lookup {
         self.client.reference_status(&party, reference, Consistency::Linearizable).await
     }
 
-    /// The settlement as the ledger remembers it.
+    /// Builds a settlement record from the reference status that the ledger retains.
     async fn record_of(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
         let found = status.found.as_ref().and_then(|(event, head)| SettlementRecord::after(None, event, head.into()));
         let Some(record) = found else { return Ok(None) };
@@ -357,12 +357,13 @@ impl Lookup {
         else {
             return Ok(Some(record));
         };
-        // it has ended, and was pruned, since the ledger was first asked
+        // The proposal has ended and been pruned since the first query.
         let status = self.status(*party, reference).await?;
         Ok(Some(ended(&record, &status).unwrap_or(record)))
     }
 
-    /// A proposal that the journal does not follow, as the ledger shows it now. Nodes before protocol 7 have to be asked for its end.
+    /// Updates a proposal that the journal does not follow to its current state on the ledger. Before protocol 7, its
+    /// end requires a separate query.
     async fn refresh_proposal(&self, record: SettlementRecord) -> Result<SettlementRecord, Problem> {
         let Some(terms) = record.terms.filter(|_| record.status() == SettlementStatus::Open) else { return Ok(record) };
         let (event, transaction) = match self.client.terms_status(&terms, Consistency::Linearizable).await? {
@@ -383,13 +384,13 @@ impl Lookup {
     }
 }
 
-/// A proposal after the event that has ended it, if the ledger names one.
+/// Returns the proposal's record after the event that ended it, if the ledger reports such an event.
 fn ended(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
     let (event, head) = status.ended.as_ref().filter(|(event, _)| event.terms == proposal.terms)?;
     SettlementRecord::after(Some(unlocked(proposal.clone())), event, head.into())
 }
 
-/// A proposal to which nothing is locked any more. Without a further event, its status is `unknown`.
+/// Returns the proposal without its allocations. Without a further event, its status is `unknown`.
 fn unlocked(proposal: SettlementRecord) -> SettlementRecord {
     SettlementRecord { allocations: Vec::new(), ..proposal }
 }

@@ -1,6 +1,7 @@
-//! The parties that the desk knows: its own, whose keys name them, and those of the address book.
+//! The parties that the desk knows by name: its own parties, which are named after their keys, and the parties in the
+//! address book.
 //!
-//! Invariant: a name never changes its party silently. What a name stands for is on disk before anybody can use it.
+//! Invariant: a name is never silently rebound to another party. A binding is written to disk before it can be used.
 
 mod amount;
 mod marker_secret;
@@ -43,15 +44,16 @@ pub struct Names {
     disk: Arc<dyn DeskDisk>,
     file: PathBuf,
     keys: Arc<dyn KeyService>,
-    /// Locked while the book changes.
+    /// Locked while the address book is being changed.
     state: Mutex<NameState>,
     memory_file: PathBuf,
     book: watch::Sender<Arc<AddressBook>>,
     warnings: watch::Sender<Vec<NameWarning>>,
     signers: watch::Sender<Signers>,
-    /// Its own parties whose keys are missing.
+    /// The desk's own parties whose keys are missing.
     missing: watch::Sender<BTreeSet<Party>>,
-    /// The parties whose events the journal gets: its own, and those in `followed_file`, which sign elsewhere.
+    /// The parties whose events the journal records: the desk's own, and the externally signing parties in
+    /// `followed_file`.
     followed: watch::Sender<BTreeSet<Party>>,
     followed_file: PathBuf,
     passes_file: PathBuf,
@@ -65,18 +67,19 @@ pub struct Names {
 
 #[derive(Debug)]
 struct NameState {
-    /// The parties of the keys, by name.
+    /// The party of each key, by key name.
     keys: BTreeMap<String, Party>,
-    /// The parties in the list of followed ones.
+    /// The externally signing parties that `followed.txt` lists.
     elsewhere: BTreeSet<Party>,
     memory: NameMemory,
     is_memory_saved: bool,
-    /// The last change of each name and symbol since the start.
+    /// The latest rebinding of each name and symbol since startup.
     changes: Vec<NameWarning>,
 }
 
 impl Names {
-    /// `former` gives the parties that the desk had before it remembered names. It is called only for such a folder.
+    /// Loads the keys, the address book and the name bindings. `previous_parties` is called only for a data directory
+    /// that predates name bindings, and returns the parties that the desk had then.
     pub(crate) fn open(
         client: &Client,
         disk: &Arc<dyn DeskDisk>,
@@ -122,7 +125,7 @@ impl Names {
         names.load_party_files(party_files);
         names.refresh(&mut names.lock())?;
         names.start_reading()?;
-        // so that the journal has no gap when their keys are back
+        // Follow parties with missing keys too, so that the journal has no gap when the keys are restored.
         names.followed.send_modify(|followed| followed.extend(names.missing.borrow().iter()));
         Ok(names)
     }
@@ -131,7 +134,7 @@ impl Names {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the address book, remembers what its names stand for, and then puts it in use.
+    /// Reloads the address book, saves its name bindings, and only then publishes it.
     fn refresh(&self, state: &mut NameState) -> Result<(), DeskFault> {
         let read = |base| self.disk.read_address_book(&self.file, base);
         let sources = NameSources { keys: &state.keys, elsewhere: &state.elsewhere, read: &read };
@@ -154,7 +157,7 @@ impl Names {
         Ok(())
     }
 
-    /// Keys that are missing or replaced, and the names and symbols that have changed their meaning since the start.
+    /// Returns warnings about missing or replaced keys, and about names and symbols that were rebound since startup.
     pub fn warnings(&self) -> Vec<NameWarning> {
         self.warnings.borrow().clone()
     }
@@ -170,10 +173,10 @@ impl Names {
         Arc::clone(&self.book.borrow())
     }
 
-    /// Reads a name, an address or a key.
+    /// Resolves a name, an address or a public key to a party.
     ///
     /// # Errors
-    /// If it stands for no party. The problem names `field`.
+    /// Fails if the text identifies no party. The error names `field`.
     pub fn party(&self, field: &str, text: &str) -> Result<Party, Problem> {
         let why = |fault: NameFault| self.warning_of(text).unwrap_or_else(|| fault.to_string());
         self.book().party(text).map_err(|fault| Problem::bad_request(field, why(fault)))
@@ -187,7 +190,7 @@ impl Names {
     /// Reads `SYMBOL@ISSUER`, or a symbol of the address book.
     ///
     /// # Errors
-    /// If it stands for no asset. The problem names `field`.
+    /// Fails if the text identifies no asset. The error names `field`.
     pub fn asset(&self, field: &str, text: &str) -> Result<AssetType, Problem> {
         self.book().asset(text).map_err(|fault| Problem::bad_request(field, fault.to_string()))
     }
@@ -197,12 +200,13 @@ impl Names {
         self.signers.borrow().contains_key(party)
     }
 
-    /// Whether the desk has held the party's key, and lacks it now.
+    /// Whether the desk once held the party's key, and the key is now missing.
     pub fn is_key_missing(&self, party: &Party) -> bool {
         self.missing.borrow().contains(party)
     }
 
-    /// Also those whose keys are missing: otherwise a file of theirs would be taken for that of the only party that is left.
+    /// Returns the desk's own parties, including those with missing keys. Otherwise, a file of such a party would be
+    /// attributed to the only remaining party.
     pub(crate) fn own_parties(&self) -> Vec<Party> {
         self.signers.borrow().keys().chain(&*self.missing.borrow()).copied().collect()
     }
@@ -222,10 +226,7 @@ impl Names {
         self.followed.borrow().iter().map(|party| (book.party_text(party), *party)).collect()
     }
 
-    /// Lets the journal get the events of a party that signs elsewhere, from now on. Blocks on the disk.
-    ///
-    /// # Errors
-    /// If the list cannot be written.
+    /// Starts recording the events of an externally signing party in the journal. Blocks on disk I/O.
     pub fn follow(&self, party: Party) -> Result<(), Problem> {
         let mut state = self.lock();
         let failed = |fault: &dyn std::fmt::Display| disk_failed("list of followed parties", fault);
@@ -247,10 +248,10 @@ impl Names {
         })
     }
 
-    /// The desk's own party with this name. Makes a key if there is none. Blocks on the disk.
+    /// Returns the desk's own party with this name, generating a key if there is none. Blocks on disk I/O.
     ///
     /// # Errors
-    /// If the name is invalid or taken, or the key cannot be kept.
+    /// Fails if the name is invalid or taken, or the key cannot be stored.
     pub fn create(&self, name: &str) -> Result<Party, EngineError> {
         let name = AddressBook::valid_name(name).map_err(name_error)?;
         let mut state = self.lock();
@@ -274,7 +275,8 @@ impl Names {
         let party = signer.party();
         let signer = PartyKeys::new(&self.client, &self.this, party, Some(signer));
         self.client.read_for(signer.clone());
-        // the key first, so that the follower knows that the party has no past; both before anybody learns of the party
+        // Publish the key before following the party, so that the follower knows that the party has no history. Do both
+        // before the name becomes visible.
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
         self.followed.send_if_modified(|followed| followed.insert(party));
         state.keys.insert(name, party);
@@ -300,9 +302,6 @@ impl Names {
     }
 
     /// Changes the address book and its file. Blocks on the disk.
-    ///
-    /// # Errors
-    /// If the change is refused, or the file cannot be used.
     pub fn change(&self, change: impl FnOnce(&mut AddressBook) -> Result<(), NameFault>) -> Result<(), EngineError> {
         let mut state = self.lock();
         self.refresh(&mut state).map_err(book_failed)?;
@@ -316,7 +315,8 @@ impl Names {
         Ok(())
     }
 
-    /// Takes over what others write to the address book. While the file is invalid, the last valid book stays in use.
+    /// Reloads the address book whenever its file changes. While the file is invalid, the last valid version stays in
+    /// use.
     pub(crate) async fn reload_for_ever(&self) -> ! {
         let (mut modified, mut ticks) = (None, tokio::time::interval(RELOAD_INTERVAL));
         loop {
@@ -350,7 +350,8 @@ fn read_party_files(keys: &dyn KeyService, own: &mut BTreeMap<String, Party>) ->
     Ok(files)
 }
 
-/// Remembers the keys that the desk had already, and the parties that it had and has no longer.
+/// Builds the initial bindings from the keys that the desk already had, and records the previous parties that it no
+/// longer has.
 fn first_memory(keys: &BTreeMap<String, Party>, present: &BTreeSet<Party>, former: &BTreeSet<Party>) -> NameMemory {
     let mut memory = NameMemory::default();
     for (name, party) in keys.iter().filter(|(_, party)| former.contains(party)) {
@@ -364,7 +365,7 @@ fn book_failed(fault: impl std::fmt::Display) -> Problem {
     disk_failed("address book", fault)
 }
 
-/// One address a line.
+/// Reads the list of followed parties, which has one address per line.
 fn read_followed(disk: &dyn DeskDisk, file: &Path) -> Result<BTreeSet<Party>, DeskFault> {
     let text = match disk.read_text(file) {
         Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),

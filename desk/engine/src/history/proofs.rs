@@ -1,7 +1,8 @@
-//! Keeps the proof of each transaction in the journal, before the ledger prunes it.
+//! Archives the proof of each transaction in the journal, before the ledger prunes it.
 //!
-//! It does so also while the ledger keeps everything: seconds after an operator has set a period, all that is older may be gone.
-//! It works in the background, and rests between its rounds unless history is kept for less than a day.
+//! Proofs are archived even while the ledger retains all history, because old history may be pruned seconds after an
+//! operator sets a retention period. The task runs in the background, and pauses between rounds unless the retention
+//! period is below one day.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,22 +20,23 @@ use crate::history::follower::{Follower, kept_beginning};
 use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofPass, is_disputed};
 use crate::model::record::SettlementRecord;
 
-/// Transactions in one round, which ends with one commit of the journal.
+/// The maximum number of transactions in one round, which ends with one journal commit.
 const ROUND_MAX: usize = 128;
-/// Proofs that are fetched at once.
+/// The maximum number of proofs that are fetched concurrently.
 const FETCHES_MAX: usize = 8;
-/// The pause after a round that has found all there is. Far below the shortest history of 10 s.
+/// The pause after a round that has cleared the backlog. Far below the shortest retention period of 10 s.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How often it asks for attestations while nothing is ordered.
+/// How often to poll for attestations while the ledger is idle.
 const ATTESTATION_INTERVAL: Duration = Duration::from_secs(1);
-/// A rest is this many times as long as the round before it, so that instructions lose little.
+/// The pause between rounds during a backlog, as a multiple of the last round's duration, so that instructions are
+/// barely slowed.
 const REST_FACTOR: u32 = 4;
 const REST_MAX: Duration = Duration::from_secs(2);
 
 /// The proofs of a settlement's transactions.
 #[derive(Debug, Default)]
 pub struct SettlementProofs {
-    /// Those that are at hand, oldest first. That of the last transaction is among them.
+    /// The available proofs, oldest first. Always includes the proof of the last transaction.
     pub transactions: Vec<TransactionProof>,
     /// The statements of the signing policies that authorised those transactions.
     pub statements: Vec<SignedPolicyStatement>,
@@ -42,7 +44,7 @@ pub struct SettlementProofs {
     pub missed: Vec<SettlementRecord>,
 }
 
-/// Proofs of settlements: from the ledger, and from the journal once they are pruned.
+/// Serves settlement proofs from the ledger, or from the journal once the ledger has pruned them.
 #[derive(Debug)]
 pub struct ProofKeeper {
     client: Client,
@@ -61,11 +63,11 @@ struct DisputedProof {
     next: Sequence,
 }
 
-/// What is left after a round.
+/// The work that remains after a round of proof fetching.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Backlog {
     None,
-    /// Attestations that do not exist yet.
+    /// Some attestations do not exist yet.
     Waiting,
     More,
 }
@@ -80,10 +82,12 @@ impl ProofKeeper {
         }
     }
 
-    /// The proof of an event's transaction. The ledger's is preferred: it has the newest attestations and the nodes' present keys.
+    /// Returns the proof of an event's transaction. Prefers the ledger's proof, which has the newest attestations and
+    /// the nodes' current keys.
     ///
     /// # Errors
-    /// With 308, if it was pruned before the desk had it. If no node answers, and the desk does not have it.
+    /// Fails with error 308 if the proof was pruned before the desk archived it. Also fails if no node responds and the
+    /// proof is not archived.
     pub async fn of_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
         Ok(self.event_proof(record, true).await?.proof)
     }
@@ -115,18 +119,15 @@ impl ProofKeeper {
         Ok(ArchivedProof { statements: client.policy_statements(std::slice::from_ref(&proof)).await?, proof })
     }
 
-    /// The proofs of a settlement, whose events these are, oldest first.
+    /// Returns the proofs of a settlement, given its events from oldest to newest.
     ///
     /// # Errors
-    /// As [`Self::of_event`], except that only the last event's proof must not be missed.
+    /// As [`Self::for_event`], except that a pruned proof is an error only for the last event.
     pub async fn of_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, true).await
     }
 
-    /// As [`Self::of_settlement`], without asking for attestations.
-    ///
-    /// # Errors
-    /// As [`Self::of_settlement`].
+    /// Like [`Self::for_settlement`], but does not request attestations.
     pub async fn receipts(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, false).await
     }
@@ -154,10 +155,7 @@ impl ProofKeeper {
         Ok(proofs)
     }
 
-    /// The file with the proof of a settlement, whose events these are, oldest first.
-    ///
-    /// # Errors
-    /// As [`Self::of_settlement`].
+    /// Builds the proof file of a settlement, given its events from oldest to newest.
     pub async fn file(&self, events: &[SettlementRecord]) -> Result<ProofFile, Problem> {
         let absent = || Problem::new(ProblemKind::NotFound, "the settlement has no event");
         let last = events.last().ok_or_else(absent)?;
@@ -169,7 +167,8 @@ impl ProofKeeper {
         Ok(ProofFile::collected(Hash::from_bytes(subject), transactions, descriptions).with_policies(statements))
     }
 
-    /// The signed descriptions of a settlement's assets. There are none while no node answers: a kept proof holds without them.
+    /// Returns the signed descriptions of a settlement's assets, or none if no node responds. An archived proof is
+    /// valid without them.
     pub async fn descriptions(&self, record: &SettlementRecord) -> Vec<SignedDescription> {
         if self.follower.outage().is_some() {
             return Vec::new();
@@ -180,10 +179,7 @@ impl ProofKeeper {
             .unwrap_or_default()
     }
 
-    /// Keeps the proofs that are still missing, without a rest: for a desk that is about to stop.
-    ///
-    /// # Errors
-    /// If no node answers in time, or the journal fails.
+    /// Archives all outstanding proofs without pausing. Used when the desk is about to stop.
     pub async fn keep_all(&self) -> Result<(), Problem> {
         while self.round().await? == Backlog::More {}
         Ok(())
@@ -210,7 +206,8 @@ impl ProofKeeper {
         }
     }
 
-    /// A period below one day also limits how long transactions may be valid.
+    /// Whether the retention period is below one day. Such a period is detectable because it also lowers the maximum
+    /// validity of transactions.
     async fn is_history_short(&self) -> bool {
         let limit = self.client.fetch_cluster().await.map(|cluster| cluster.limits.validity_ms_max);
         limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
@@ -277,7 +274,8 @@ impl ProofKeeper {
         })
     }
 
-    /// Fetches the proofs that are wanted and not pruned, and returns where the pass continues. `None` if nothing is pending.
+    /// Fetches the proofs that are needed and not pruned, and returns them with the log position at which the stage
+    /// continues. Returns `None` if nothing is pending.
     async fn fetch(
         &self,
         pass: ProofPass,
@@ -302,7 +300,8 @@ impl ProofKeeper {
     }
 }
 
-/// For a transaction that is known to have been ordered.
+/// Whether the error means that the transaction was pruned. Valid only for a transaction that is known to have been
+/// sequenced.
 fn is_pruned(problem: &Problem) -> bool {
     matches!(problem.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound)
 }

@@ -1,4 +1,5 @@
-//! Events and pages after a position. A reader gets each event once, or is told that it cannot, why, and how to go on.
+//! Reads events and pages of settlements after a cursor. A reader receives each event exactly once, or an error that
+//! explains why not and how to resume.
 //!
 //! ```text
 //! position ─► is it of this history? ─► the journal, up to the next gap ─► the gap: a refusal, or a notice ─► the journal …
@@ -21,39 +22,39 @@ use crate::model::position::{ReaderPosition, event_tag};
 use crate::model::record::{SettlementRecord, SettlementStatus, time_text};
 use crate::model::sight::Sight;
 
-/// Events that are read from the journal together.
+/// The number of events per read from the journal.
 const EVENTS_PER_READ: usize = 256;
-/// The kind in [`Problem::resource`], whose name says why a position is refused.
+/// The resource kind in [`Problem::resource`] for a refused cursor. The resource name gives the reason.
 const RESOURCE: &str = "position";
 
 /// Which events or settlements to read.
 #[derive(Debug, Clone, Default)]
 pub struct ReadRequest {
-    /// Which settlements.
+    /// The conditions that the settlements must match.
     pub filter: SettlementFilter,
-    /// Where the reader is. Without it, events begin now, and pages with the first.
+    /// The cursor to read after. If `None`, an event stream starts now, and a listing starts at its first page.
     pub after: Option<ReaderPosition>,
-    /// Whether to go on across gaps, each of which is then reported, instead of being refused.
+    /// Whether to report gaps and continue past them, instead of failing.
     pub skip_gaps: bool,
 }
 
-/// A page of settlements, each after its last event.
+/// A page of settlements, each in its state after its last event.
 #[derive(Debug, Default)]
 pub struct ReadPage {
-    /// What was found.
+    /// The matching settlements.
     pub records: Vec<SettlementRecord>,
     /// Where the next page begins, if there is one.
     pub next: Option<ReaderPosition>,
-    /// Where this page and the following ones may lack settlements.
+    /// The gaps from which this page and later pages may be missing settlements.
     pub gaps: Vec<GapView>,
-    /// Says so if the ledger could not confirm that it is current.
+    /// A warning, if the result may be stale or incomplete.
     pub warning: Option<String>,
 }
 
-/// What a reader of events gets.
+/// One item of an event stream.
 #[derive(Debug)]
 pub enum ReadEvents {
-    /// The next events, at least one. [`ReaderPosition::of`] gives the position of each.
+    /// The next events, at least one. [`ReaderPosition::from_record`] gives the cursor of each.
     Events(Vec<SettlementRecord>),
     /// Events may be missing here.
     Gap(GapView),
@@ -90,14 +91,15 @@ pub struct Reader {
     started: watch::Receiver<bool>,
 }
 
-/// A reader's way through the events. It reads the journal at its own pace, so a slow one costs no memory.
+/// A reader's position in the event stream. Each cursor reads the journal at its own pace, so a slow reader needs no
+/// buffer.
 #[derive(Debug)]
 pub struct EventCursor {
     reader: Reader,
     beginning: ReaderPosition,
     search: JournalSearch,
     skip_gaps: bool,
-    /// The gaps that it has been told of, or that do not concern it.
+    /// The gaps that were already reported to the reader, or that do not affect it.
     reported: Vec<JournalGap>,
 }
 
@@ -113,10 +115,11 @@ impl Reader {
         Self { journal: Arc::clone(journal), names, assets, follower: Arc::clone(follower), started }
     }
 
-    /// The events after a position.
+    /// Opens a stream of the events after the request's cursor.
     ///
     /// # Errors
-    /// With 308, if the position is not of this journal's history or a gap follows it at once. If the desk is starting or behind.
+    /// Fails with error 308 if the cursor is not from this journal's history, or a gap immediately follows it. Also
+    /// fails if the desk is starting or behind the ledger.
     pub async fn events(&self, request: ReadRequest) -> Result<EventCursor, Problem> {
         let ReadRequest { filter, after, skip_gaps } = request;
         let beginning = match after {
@@ -139,8 +142,8 @@ impl Reader {
     /// A page of at most `limit` settlements, in the order of their last events.
     ///
     /// # Errors
-    /// With 308, if the position is not of this journal's history, or is from before a gap of which the reader has not been told.
-    /// If the desk is starting or behind.
+    /// Fails with error 308 if the cursor is not from this journal's history, or precedes a gap that was not reported
+    /// to the reader. Also fails if the desk is starting or behind the ledger.
     pub async fn page(&self, request: ReadRequest, newest_first: bool, limit: usize) -> Result<ReadPage, Problem> {
         let ReadRequest { filter, after: position, skip_gaps } = request;
         self.check(&filter.sight, position.unwrap_or(ReaderPosition::Start)).await?;
@@ -176,7 +179,7 @@ impl Reader {
         Ok(ReadPage { records, next, gaps, warning })
     }
 
-    /// Those that have the amount, and not only its digits.
+    /// Keeps only the records that match the amount exactly, given each asset's decimals.
     async fn with_amount(
         &self,
         mut found: Vec<SettlementRecord>,
@@ -209,13 +212,14 @@ impl Reader {
         Some(events).filter(|events| events.iter().any(|event| sight.shows(event))).ok_or_else(absent)
     }
 
-    /// The gaps in which a caller may miss something. What another party's gap has of its own business, the journal has.
+    /// Returns the gaps that affect the caller's parties. Another party's gap hides nothing, because the journal still
+    /// has the events that involve the caller.
     fn gaps_of(&self, sight: &Sight) -> Vec<JournalGap> {
         let concerns = |gap: &&JournalGap| !sight.is_confined() || gap.parties.iter().any(|it| sight.includes(it));
         self.journal.gaps().iter().filter(concerns).cloned().collect()
     }
 
-    /// The position after everything that the journal has or lacks.
+    /// Returns the cursor after all of the journal's events and gaps.
     async fn now(&self) -> Result<ReaderPosition, Problem> {
         let last = self.journal.last_event().await?;
         let gaps = self.journal.gaps();
@@ -226,7 +230,7 @@ impl Reader {
         }
     }
 
-    /// Refuses a position that is not known to be of the journal's history.
+    /// Refuses a cursor that is not known to belong to the journal's history.
     async fn check(&self, sight: &Sight, position: ReaderPosition) -> Result<(), Problem> {
         if !*self.started.borrow() {
             return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
@@ -236,7 +240,7 @@ impl Reader {
         if self.is_known(position, place).await? {
             return Ok(());
         }
-        // another desk may have been faster
+        // The cursor may come from another desk that is further ahead.
         self.follower.until_current().await?;
         if self.is_known(position, place).await? {
             return Ok(());
@@ -295,7 +299,7 @@ impl Reader {
         })
     }
 
-    /// Says so if settlements are missing because the desk cannot read for some parties.
+    /// Returns a warning if settlements may be missing because the desk has no read credential for some parties.
     pub fn lacking_passes(&self, sight: &Sight) -> Option<String> {
         let (book, unreadable) = (self.names.book(), self.names.unreadable());
         let names: Vec<String> =
@@ -347,20 +351,22 @@ impl Reader {
 }
 
 impl EventCursor {
-    /// The position with which it began. A reader that is cut off before its first event goes on from there.
+    /// Returns the cursor at which the stream started. A reader that is disconnected before its first event resumes
+    /// from there.
     pub const fn beginning(&self) -> ReaderPosition {
         self.beginning
     }
 
-    /// Waits for the next events. Cancelling it loses nothing.
+    /// Waits for the next events. Cancel-safe.
     ///
     /// # Errors
-    /// With 308, at a gap that the reader does not skip. If the desk has stopped following this ledger, or its journal fails.
+    /// Fails with error 308 at a gap that the reader does not skip. Also fails if the desk has stopped following this
+    /// ledger, or the journal fails.
     pub async fn next(&mut self) -> Result<ReadEvents, Problem> {
         let (journal, mut reached) = (&self.reader.journal, self.reader.follower.watch_reached());
         loop {
             let mut page = journal.search(self.search.clone()).await?;
-            // after the page, because a gap is noted before the events that follow it
+            // Read the gaps after the events, because a gap is recorded before the events that follow it.
             let gaps = self.reader.gaps_of(&self.search.filter.sight);
             let gap = gaps.iter().find(|gap| is_ahead(gap, self.search.after) && !self.reported.contains(gap));
             let reached_gap = gap.filter(|gap| !page.has_more || page.end >= Some(gap.from.position()));
@@ -386,25 +392,27 @@ impl EventCursor {
     }
 }
 
-/// Whether some of a gap comes after a place.
+/// Whether any part of `gap` comes after the position `after`.
 fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
     after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_planted(Flaw::GapUntold)
 }
 
-/// Whether a gap is in what the desk was to deliver. The others are only reported: a party that is added has its events from then
-/// on, and most journals of earlier programs are whole.
+/// Whether a gap hides events that the desk was expected to deliver. Other gaps are only reported, because an added
+/// party's events are expected only from then on, and most journals of earlier releases are complete.
 const fn is_loss(gap: &JournalGap) -> bool {
     matches!(gap.cause, GapCause::NewJournal | GapCause::Pause)
 }
 
-/// Whether a reader misses nothing of a gap: the journal has its events, and the reader begins, or has begun, with the first.
+/// Whether the reader misses nothing in `gap`, because its events were backfilled and the reader started at the
+/// beginning.
 fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
     let from_first =
         matches!(position, None | Some(ReaderPosition::Start | ReaderPosition::Plain(0) | ReaderPosition::Page(..)));
     gap.cause == GapCause::AddedPast && from_first
 }
 
-/// Whether a list may lack something because of a gap. What is open comes from the ledger's state, but without its references.
+/// Whether `gap` may hide results from a listing with this filter. Open proposals are recovered from the ledger's
+/// state, but without their references.
 fn may_hide(gap: &JournalGap, filter: &SettlementFilter) -> bool {
     let SettlementFilter { status, reference, reference_part, since, until, .. } = filter;
     let needs_references = reference.is_some() || reference_part.is_some();

@@ -1,4 +1,5 @@
-//! Which form of a written reference counts for a party: the one that it has used before, or else the plain one.
+//! Chooses the spelling of a reference that applies to a party: the spelling that the party has used before, or else
+//! the normalised one.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use proto::Problem;
 use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 
-/// Chooses among the forms of references. An ordinary reference has one, and costs nothing here.
+/// Chooses among the spellings of a reference. An ordinary reference has only one, and needs no lookup.
 #[derive(Debug, Clone)]
 pub(crate) struct References {
     journal: Arc<Journal>,
@@ -21,7 +22,8 @@ impl References {
         Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) }
     }
 
-    /// The form under which the party settles. Fails if it would be new, and people could take it for another one.
+    /// Returns the spelling under which the party settles. Fails if the reference is new and could be mistaken for a
+    /// different one.
     pub(crate) async fn own(&self, party: Party, forms: &ReferenceForms) -> Result<SettlementReference, Problem> {
         match self.earlier(party, forms).await? {
             Some(used) => Ok(used),
@@ -29,7 +31,8 @@ impl References {
         }
     }
 
-    /// As [`Self::own`], for a party that answers a proposal. It may repeat the reference that the proposer has stored.
+    /// Like [`Self::for_submission`], for a party that responds to a proposal. The party may reuse the proposer's
+    /// stored reference.
     pub(crate) async fn answering(
         &self,
         [party, proposer]: [Party; 2],
@@ -41,12 +44,13 @@ impl References {
         self.own(party, forms).await
     }
 
-    /// The form under which to find what the party has done.
+    /// Returns the spelling under which to look up the party's settlement.
     pub(crate) async fn known(&self, party: Party, forms: &ReferenceForms) -> Result<SettlementReference, Problem> {
         Ok(self.earlier(party, forms).await?.unwrap_or_else(|| forms.plain().clone()))
     }
 
-    /// As [`Self::known`], but byte for byte as the party has stored it: the id of terms depends on that.
+    /// Like [`Self::for_lookup`], but returns exactly the bytes that the party stored, because the id of the terms
+    /// depends on them.
     pub(crate) async fn stored(&self, party: Party, forms: &ReferenceForms) -> Result<SettlementReference, Problem> {
         let known = self.known(party, forms).await?;
         let record = self.journal.of_reference(party, &known).await.ok().flatten();

@@ -1,18 +1,19 @@
-//! Statements: a party's balances at any moment, and every movement between two moments.
+//! Account statements: a party's balances at any point in time, and every movement in a period.
 //!
 //! ```text
 //! the ledger's updates ─► recorder ─► movements, named by the journal's events ─► store ─► statement, as of a signed head
 //! ```
 //! Invariants:
-//! 1. Opening plus movements is closing, in free and in locked funds. The balances are stored apart from the movements, and a
-//!    statement that does not add up is refused.
-//! 2. At its head, a statement's closing balances are what the ledger holds.
-//! 3. What the ledger has pruned before it was recorded is a gap, whose sum is a movement. No statement begins or ends inside one.
-//! 4. A statement's cost follows its movements and the party's assets, not the history.
+//! 1. Opening balances plus movements equal closing balances, for both free and locked funds. The balances are stored
+//!    separately from the movements, and a statement that does not add up is refused.
+//! 2. At its head, a statement's closing balances equal the holdings on the ledger.
+//! 3. History that the ledger pruned before it was recorded is a gap, whose net change is one movement. No statement
+//!    starts or ends inside a gap.
+//! 4. A statement's cost depends on its movements and the party's assets, not on the length of the history.
 //!
-//! A moment is a log time, and comes before all batches that have this time.
+//! A point in time is a log time, and precedes all batches that have that log time.
 //!
-//! Deliberately absent: time zones, and any part in carrying out an instruction.
+//! This module deliberately knows nothing about time zones, and takes no part in executing instructions.
 
 mod movement;
 mod store;
@@ -42,68 +43,71 @@ pub use store::MovementGap;
 pub(crate) use store::MovementStore;
 use store::{Cut, MovementTables};
 
-/// The most movements in one statement, give or take those of a millisecond. It is made in memory.
+/// The maximum number of movements in one statement, which is built in memory. Movements in the same millisecond may
+/// exceed it.
 const MOVEMENTS_MAX: usize = 100_000;
 /// How long a statement waits for the recorder.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nodes sign each other's heads five times a second. A statement waits this often and this long for a majority's signatures.
+/// How many times a statement polls for a head that a majority has signed. Nodes sign each other's heads five times a
+/// second.
 const SIGNATURE_ATTEMPTS: u32 = 10;
 const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Which statement to make. With the same moment twice, it has only the balances of that moment.
+/// A request for a statement. If `from` equals `to`, the statement has only the balances at that time.
 #[derive(Debug, Clone)]
 pub struct StatementRequest {
     /// A party that the desk follows.
     pub party: Party,
-    /// Movements at this time or later. `None` is the ledger's beginning.
+    /// The inclusive start of the period. `None` means the beginning of the ledger.
     pub from: Option<LogTime>,
-    /// Movements before this time. `None`, or a time to come, is now.
+    /// The exclusive end of the period. `None`, or a future time, means now.
     pub to: Option<LogTime>,
-    /// With it, the statement ends after about so many movements, and says where to go on. Without it, one that is too long is refused.
+    /// The approximate number of movements after which the statement is split into parts. If `None`, an overlong
+    /// statement is refused.
     pub limit: Option<usize>,
     /// Whether a period that begins or ends in a gap is shortened, instead of being refused.
     pub skip_gaps: bool,
 }
 
 impl StatementRequest {
-    /// All movements of a party between two moments.
+    /// Requests all movements of a party in a period.
     pub const fn between(party: Party, from: Option<LogTime>, to: Option<LogTime>) -> Self {
         Self { party, from, to, limit: None, skip_gaps: false }
     }
 
-    /// A party's balances at a moment; with `None`, now.
+    /// Requests a party's balances at `time`, or now if `time` is `None`.
     pub fn at(party: Party, moment: Option<LogTime>) -> Self {
         Self::between(party, Some(moment.unwrap_or(LogTime::from_unix_millis(u64::MAX))), moment)
     }
 }
 
-/// What a party held at two moments, and all that has moved between them.
+/// A party's opening and closing balances for a period, and all movements in between.
 #[derive(Debug, Clone)]
 pub struct Statement {
-    /// Whose it is.
+    /// The party that the statement is for.
     pub party: Party,
-    /// The moment of the opening balances.
+    /// The time of the opening balances.
     pub from: LogTime,
-    /// The moment of the closing balances.
+    /// The time of the closing balances.
     pub to: LogTime,
     /// The end of the whole period. It is after `to` if more parts follow.
     pub period_end: LogTime,
-    /// The ledger that it holds for. It has everything that was acknowledged before the statement was asked for.
+    /// The signed head as of which the statement is valid. It covers everything acknowledged before the request.
     pub head: SignedHead,
-    /// What the party held at `from`.
+    /// The party's balances at `from`.
     pub opening: AssetBalances,
-    /// In the ledger's order.
+    /// The period's postings, in log order.
     pub postings: Vec<Posting>,
-    /// What the party held at `to`.
+    /// The party's balances at `to`.
     pub closing: AssetBalances,
-    /// The gaps in the period that was asked for.
+    /// The gaps in the requested period.
     pub gaps: Vec<MovementGap>,
-    /// Whether it has ended early for its limit. The next part begins at `to`.
+    /// Whether the statement was cut short by its limit. The next part starts at `to`.
     pub has_more: bool,
 }
 
 impl Statement {
-    /// Whether the ledger's time has passed its end, so that no later batch can add a movement to it.
+    /// Whether log time has passed the end of the statement, so that no later batch can add a movement.
     pub fn is_final(&self) -> bool {
         self.head.head.log_time >= self.to
     }
@@ -120,12 +124,12 @@ impl Statement {
         balances == self.closing
     }
 
-    /// Where a moment is in the history up to its head.
+    /// Converts a time to a point in the history, capped at the statement's head.
     fn cut(&self, moment: LogTime) -> Cut {
         Cut::at(moment).min(Cut(self.head.head.log_time, self.head.head.size))
     }
 
-    /// Moves both ends out of gaps, or refuses them.
+    /// Shortens the period so that neither end is inside a gap. Without `skip_gaps`, refuses such a period instead.
     fn leave_gaps(&mut self, skip_gaps: bool) -> Result<(), Problem> {
         let Some(hit) = self.gaps.iter().find(|gap| gap.hides(self.from) || gap.hides(self.to)) else { return Ok(()) };
         let (mut from, mut to) = (self.from, self.to);
@@ -155,7 +159,8 @@ impl Statement {
         })
     }
 
-    /// Reads the balances and the movements. A part ends between two milliseconds, so that the next can be asked for by its moment.
+    /// Loads the balances and the movements. A part ends on a millisecond boundary, so that the next part can be
+    /// requested by its start time.
     fn fill(&mut self, tables: &MovementTables<'_>, limit: usize) -> rusqlite::Result<()> {
         let (mut postings, mut count, mut end) = (Vec::<Posting>::new(), 0, None);
         tables.postings(&self.party, (self.cut(self.from), self.cut(self.to)), |posting| {
@@ -187,7 +192,7 @@ impl Statement {
     }
 }
 
-/// Records the movements of the desk's parties, and makes statements of them.
+/// Records the movements of the desk's parties, and generates statements from them.
 #[derive(Debug)]
 pub struct Statements {
     client: Client,
@@ -218,11 +223,11 @@ impl Statements {
         }
     }
 
-    /// Makes a statement.
+    /// Generates a statement.
     ///
     /// # Errors
-    /// If the caller does not see the party, or the desk does not follow it. If the period is too long, or with 308 if it begins or
-    /// ends in a gap. If no node answers, or the desk is behind.
+    /// Fails if the caller may not see the party, the desk does not follow the party, the period is too long, no node
+    /// responds, or the desk is behind the ledger. Fails with error 308 if the period starts or ends in a gap.
     pub async fn statement(&self, sight: &Sight, request: StatementRequest) -> Result<Statement, Problem> {
         let StatementRequest { party, from, to, limit, skip_gaps } = request;
         self.expect_followed(sight, &party)?;
@@ -230,7 +235,8 @@ impl Statements {
             return Err(Problem::bad_request("to", "is before `from`"));
         }
         if let Some(to) = to.filter(|to| *to > self.calendar.ledger_time()) {
-            // a period that is over becomes final. If that fails, the statement says that it is not
+            // Advance log time so that a past period becomes final. If that fails, the statement is marked as not
+            // final.
             drop(self.calendar.calibrate().await);
             drop(self.calendar.advance_to(to).await);
         }
@@ -278,12 +284,12 @@ impl Statements {
         Ok(statement)
     }
 
-    /// Records all that the journal has read, without a rest: for a desk that is about to stop.
+    /// Waits until the movements of all batches in the journal are recorded. Used when the desk is about to stop.
     pub async fn record_all(&self) {
         self.recorder.until_recorded(self.follower.reached(), None).await;
     }
 
-    /// Call it before the desk takes instructions.
+    /// Captures the starting point for recording. Call this before the desk accepts instructions.
     pub(crate) async fn start(&self) -> RecordingStart {
         self.recorder.start().await
     }
@@ -307,7 +313,8 @@ impl Statements {
         self.names.expect_readable(party)
     }
 
-    /// A head with all that was acknowledged before the call. Only its own node has signed the very newest one.
+    /// Returns a head that covers everything acknowledged before the call. Waits briefly for a majority's signatures,
+    /// because the newest head is signed only by the node that reports it.
     async fn signed_head(&self) -> Result<SignedHead, Problem> {
         let newest = self.client.head(Consistency::Linearizable).await?;
         let voters = self.client.cluster().await?.members.iter().filter(|member| member.voter).count();

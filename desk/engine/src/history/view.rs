@@ -93,7 +93,7 @@ struct GivenReferenceView {
     reference: String,
 }
 
-/// Writes settlements and transactions for people.
+/// Formats settlements and transactions for display.
 #[derive(Debug)]
 pub struct Presenter {
     client: Client,
@@ -113,15 +113,12 @@ impl Presenter {
         Arc::new(Self { client: client.clone(), names, assets, warnings })
     }
 
-    /// The warnings about forgotten references.
+    /// Returns the source of warnings about pruned references.
     pub fn warnings(&self) -> &Warnings {
         &self.warnings
     }
 
-    /// A settlement, under the reference of the party that asks if it has given one.
-    ///
-    /// # Errors
-    /// If no node answers, or the journal cannot be read.
+    /// Builds the view of a settlement, showing the viewer's reference if the viewer has one.
     pub async fn view(&self, record: &SettlementRecord, viewer: Option<Party>) -> Result<SettlementView, Problem> {
         let decimals = self.assets.decimals_in(std::slice::from_ref(record)).await?;
         Ok(self.view_with(&decimals, record, viewer).await)
@@ -171,17 +168,14 @@ impl Presenter {
         }
     }
 
-    /// A settlement that was looked up.
-    ///
-    /// # Errors
-    /// If no node answers, or the journal cannot be read.
+    /// Builds the view of a lookup result, including the lookup's warning.
     pub async fn view_of_found(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
         let mut view = self.view(&found.record, Some(found.party)).await?;
         view.warnings.extend(found.warning.clone());
         Ok(view)
     }
 
-    /// The reference of the party that asks; else one of the desk's parties; else any.
+    /// Chooses the reference to display: the viewer's, otherwise that of one of the desk's parties, otherwise any.
     pub fn nearest_reference<'a>(&self, record: &'a SettlementRecord, viewer: Option<Party>) -> Option<&'a str> {
         let distance = |party: &Party| (Some(*party) != viewer, !self.names.is_followed(party));
         let own = OfferReference::of(record).filter(|_| record.status() == SettlementStatus::Settled);
@@ -190,10 +184,7 @@ impl Presenter {
         nearest.min_by_key(|(party, _)| distance(party)).map(|(_, reference)| reference)
     }
 
-    /// As [`Self::view`], for several.
-    ///
-    /// # Errors
-    /// If no node answers, or the journal cannot be read.
+    /// Builds the views of several settlements, as [`Self::view`] does.
     pub async fn views(
         &self,
         records: &[SettlementRecord],
@@ -207,18 +198,18 @@ impl Presenter {
         Ok(views)
     }
 
-    /// Payer, amount and receiver.
+    /// Formats a leg's payer, amount and receiver.
     pub(crate) async fn leg_words(&self, leg: &Leg) -> Result<[String; 3], Problem> {
         let (amount, book) = (self.assets.amount_text(&leg.asset, leg.quantity).await?, self.names.book());
         Ok([book.party_text(&leg.payer), amount, book.party_text(&leg.receiver)])
     }
 
-    /// The error of a request that pays these assets, with amounts as people write them.
+    /// Converts the failure of a request that pays these assets into an error with human-readable amounts.
     pub(crate) async fn unsettled_error(&self, reason: Unsettled, paid: &[AssetType]) -> EngineError {
         self.error_of_payer("the party", reason, paid).await
     }
 
-    /// The same where several parties pay.
+    /// Like [`Self::unsettled_error`], but names the payer. For requests in which several parties pay.
     pub(crate) async fn error_of_payer(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
         if let (Unsettled::Shortage(Shortage::Insufficient { wanted, free, .. }), [asset]) = (&reason, paid)
             && let (Ok(wanted), Ok(free)) =
@@ -229,7 +220,7 @@ impl Presenter {
         reason.into()
     }
 
-    /// Such as `alice pays 10.00 USD to bob, and bob pays 1 BOND to alice`.
+    /// Describes legs in words, such as `alice pays 10.00 USD to bob, and bob pays 1 BOND to alice`.
     pub(crate) async fn legs_text(&self, legs: &[Leg], kind: EventKind) -> Result<String, Problem> {
         let (book, mut texts) = (self.names.book(), Vec::new());
         let verb = if kind == EventKind::Issued { "issues" } else { "pays" };
@@ -246,10 +237,8 @@ impl Presenter {
         self.warnings.of_unused(references.map(Note::author).collect::<Vec<_>>()).await
     }
 
-    /// What a transaction does, in sentences for the person who signs it. They are made from the transaction, not from the request.
-    ///
-    /// # Errors
-    /// If no node answers, or the journal cannot be read.
+    /// Describes a transaction in sentences for the person who signs it. The sentences are derived from the
+    /// transaction, not from the request.
     pub async fn words(&self, body: &Body) -> Result<Vec<String>, Problem> {
         let (book, mut words) = (self.names.book(), Vec::new());
         for event in SettlementEvent::of(body.id(), Sequence::default(), body) {

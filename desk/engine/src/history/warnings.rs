@@ -1,7 +1,7 @@
-//! Says so where neither the ledger nor the journal can tell whether a party has used a reference.
+//! Warns when neither the ledger nor the journal can tell whether a party has used a reference.
 //!
-//! That takes both: batches that the journal lacks for the party, and a ledger that has forgotten their references. A desk whose
-//! journal is whole never asks the ledger here.
+//! A warning requires both that the journal is missing batches for the party, and that the ledger has pruned the
+//! references of those batches. With a complete journal, this module never queries the ledger.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,22 +15,22 @@ use crate::history::follower::Follower;
 use crate::history::names::Names;
 use crate::model::record::{SettlementRecord, time_text};
 
-/// How long the ledger may take to answer, and for how long it is not asked again if it has not.
+/// How long to wait for the ledger's response, and how long to back off after a failure.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Makes the warnings of answers that depend on forgotten references.
+/// Produces warnings for responses that may be affected by pruned references.
 #[derive(Debug)]
 pub struct Warnings {
     client: Client,
     names: Arc<Names>,
     follower: Arc<Follower>,
-    /// Is held while the ledger is asked, so that all who wait share its answer.
+    /// Locked while the ledger is queried, so that all waiting callers share one response.
     known: Mutex<LedgerMemory>,
 }
 
 #[derive(Debug, Default)]
 struct LedgerMemory {
-    /// The batch as of which the ledger has answered.
+    /// The batch as of which the ledger last responded.
     batch: Option<u64>,
     forgotten: Option<ForgottenReferences>,
     silent_until: Option<Instant>,
@@ -42,13 +42,15 @@ impl Warnings {
         Arc::new(Self { client: client.clone(), names, follower, known: Mutex::default() })
     }
 
-    /// For a settlement whose references were taken as new: those of the viewer and of the desk's parties.
+    /// Returns the warnings for a settlement in which the references of the viewer and the desk's parties were treated
+    /// as new.
     pub async fn of_settlement(&self, record: &SettlementRecord, viewer: Option<Party>) -> Vec<String> {
         let parties = record.references.iter().map(|(party, ..)| *party);
         self.before(parties.filter(|party| Some(*party) == viewer || self.names.is_followed(party)), record.batch).await
     }
 
-    /// For an answer that takes a reference of these parties as unused, as far as the journal has come.
+    /// Returns the warnings for a response that treats a reference of these parties as unused, as of the journal's last
+    /// batch.
     pub async fn of_unused(&self, parties: impl IntoIterator<Item = Party>) -> Vec<String> {
         self.before(parties, self.follower.reached() + 1).await
     }
@@ -59,7 +61,8 @@ impl Warnings {
         if parties.is_empty() {
             return Vec::new();
         }
-        // a batch is judged by the memory after the one before it; boxed, so that the rare call enlarges no instruction's task
+        // A batch is validated against the references retained after the previous batch. The future is boxed, so that
+        // this rare call does not enlarge every instruction's task.
         let what = match Box::pin(self.forgotten(batch.saturating_sub(1))).await {
             Some(None) => return Vec::new(),
             Some(Some(forgotten)) => {
@@ -78,7 +81,7 @@ impl Warnings {
         if names.is_empty() { Vec::new() } else { vec![warning] }
     }
 
-    /// What the ledger has forgotten at this batch or a later one; `None` if it does not answer.
+    /// Returns which references the ledger has pruned as of `batch` or later, or `None` if the ledger does not respond.
     async fn forgotten(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
         let mut known = self.known.lock().await;
         if known.batch >= Some(batch) {

@@ -1,4 +1,4 @@
-//! Tries an instruction on the ledger, and finds out what has become of that.
+//! Submits settlement attempts for queued instructions, and resolves their outcomes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,8 @@ use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};
 use crate::settle::settler::Settler;
 
-/// How long an attempt waits to catch up. A stop waits for the attempt meanwhile.
+/// How long an attempt waits to catch up with the ledger before submitting. A hold or cancellation waits for the
+/// attempt in the meantime.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after an attempt has lost its funds or its offer to another transaction.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
@@ -53,19 +54,20 @@ impl Executor {
         if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
             && let Ok(Some(record)) = self.journal.of_terms(offer.terms.id()).await
         {
-            // it may have expired, which is no event
+            // The offer may have expired, which produces no event.
             self.state.with_book(|book| book.apply(&record));
         }
         Box::pin(self.conclude(attempt, result.map(|record| record.into_iter().collect()))).await;
     }
 
-    /// Ends an attempt with the settlements that it has made or found. If its outcome is unknown, waits until it is known.
+    /// Ends an attempt and applies the settlements that it created or found. If the outcome is unknown, first waits
+    /// until it is known.
     pub(super) async fn conclude(&self, attempt: Attempt, result: Result<Vec<SettlementRecord>, EngineError>) {
         let error = match result {
             Ok(records) => {
                 return self.state.with_book(|book| {
                     records.iter().for_each(|record| book.apply(record));
-                    // an earlier release may have stored the reference in a form that only looks alike
+                    // An earlier release may have stored a look-alike spelling of the reference.
                     for entry in attempt
                         .entries
                         .iter()
@@ -94,10 +96,10 @@ impl Executor {
                 }
             };
         }
-        // a lost outcome is found again by each attempt, so only a person can end it
+        // Every retry would hit the same pruned outcome, so an operator has to resolve it.
         let compared = self.reconciler.compare(&attempt.entries).await;
         is_forgotten |= compared.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
-        // details may tell a party what its counterparty holds
+        // Omit the details of a conflict, which could reveal the counterparty's holdings.
         let failure =
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
         // the instruction waits for the party's new keys
@@ -125,7 +127,8 @@ impl Executor {
         });
     }
 
-    /// The last check before an attempt is submitted: no desk has stopped it, and its date still holds.
+    /// The last check before an attempt is submitted: no desk has stopped its instructions, and their dates still allow
+    /// settlement.
     pub(super) async fn confirm(&self, attempt: &Attempt) -> Result<(), EngineError> {
         // nothing is sent for an instruction, a match or a release that a crash could undo
         self.state.store.sync().await?;
@@ -140,7 +143,7 @@ impl Executor {
         let may_submit = self.state.with_book(|book| {
             attempt.entries.iter().all(|it| book.entries.get(&it.number).is_some_and(|open| book.may_submit(open)))
         });
-        // like a lack of funds, this only returns it to the book
+        // Like insufficient funds, this error only returns the instruction to the book.
         if may_submit { Ok(()) } else { Err(EngineError::Insufficient("the instruction was stopped".to_owned())) }
     }
 
@@ -187,7 +190,7 @@ impl Executor {
             let reference = offer.advance()?;
             match self.lookup.recall(party, party, &reference).await? {
                 None => break reference,
-                // another desk has just made it
+                // Another desk has just made this offer.
                 Some(made) if is_locked_by(&made, &party) => return Ok(made),
                 Some(_ended) => {}
             }
@@ -201,7 +204,7 @@ impl Executor {
     }
 }
 
-/// Whether another attempt would fail in the same way, whatever arrives.
+/// Whether a retry would fail in the same way, regardless of incoming funds or events.
 fn is_permanent(error: &EngineError) -> bool {
     match error {
         EngineError::Rejected(rejection) => {

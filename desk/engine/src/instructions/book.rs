@@ -1,7 +1,7 @@
 //! The open instructions in memory, and the state that each is in.
 //!
-//! Whatever changes an entry marks it as stale. [`Book::refresh`] then derives all that follows: its match, its place in the queues, its
-//! state. Nothing here waits.
+//! Any change to an entry marks it as stale. [`Book::refresh`] then recomputes the entry's match, queue position and
+//! state. Nothing in this module blocks.
 
 mod attempts;
 mod controls;
@@ -30,35 +30,37 @@ use crate::settle::gate::{Cancellation, SettlementGate};
 
 pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
 
-/// An instruction that has not ended, with what is not stored of it.
+/// An open instruction, together with its in-memory state.
 #[derive(Debug)]
 pub(super) struct OpenEntry {
     pub(super) entry: QueuedInstruction,
-    /// What it adds to the sums, with its present state.
+    /// The instruction's contribution to the totals, including its current state.
     pub(super) counted: Summand,
-    /// Its place in the queues, which it shares with a kept partner.
+    /// The instruction's position in the queues, shared with its matched partner if that is queued at this desk.
     pub(super) rank: Option<Rank>,
     pub(super) attempt: Option<AttemptKind>,
-    /// Why its last attempt has failed, unless for lack of funds.
+    /// Why the last attempt failed, unless the reason was insufficient funds.
     pub(super) failure: Option<String>,
-    /// The changes that wait until nothing can settle it. No attempt begins meanwhile.
+    /// The number of changes that are waiting until the instruction can no longer settle. No attempt starts in the
+    /// meantime.
     pub(super) stops: usize,
-    /// Whether it is among the unmatched sides.
+    /// Whether the instruction is in the pool of unmatched sides.
     is_pooled: bool,
-    /// The date on which it has to be looked at again.
+    /// The date on which the instruction's state must be recomputed.
     wake_on: SettlementDate,
-    /// All terms that were offered under its reference, by whichever desk: the position of the last event, and whether they are open.
+    /// All terms that any desk has offered under the instruction's reference, each with the position of its last event
+    /// and whether it is open.
     offered: BTreeMap<TermsId, (u64, bool)>,
-    /// Those of them that were proposed with its legs by a desk that does not keep it.
+    /// The terms in `offered_terms` that a desk proposed with the same legs, without queueing the instruction.
     proposed: Option<TermsId>,
-    /// How it has settled, while an offer on other terms still has to be withdrawn.
+    /// The instruction's settlement, held back while an offer with other terms still has to be withdrawn.
     settled: Option<InstructionEnd>,
-    /// They are told when it has been refreshed, or has ended.
+    /// Notified when the instruction has been refreshed or has ended.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
 impl OpenEntry {
-    /// Whether the ledger may settle it without any further step of this desk.
+    /// Whether the instruction could settle without any further action by this desk.
     pub(super) const fn may_settle(&self) -> bool {
         self.attempt.is_some() || self.entry.is_offered
     }
@@ -76,7 +78,7 @@ pub(super) struct Book {
     pub(super) today: SettlementDate,
     /// Today, or the next business day if the desk is closed.
     business_day: SettlementDate,
-    /// Nothing is derived before the entries have been compared with the journal.
+    /// Whether the entries have been reconciled with the journal. No state is recomputed until then.
     pub(super) is_started: bool,
     pub(super) entries: BTreeMap<u64, OpenEntry>,
     pub(super) by_note: BTreeMap<NoteId, u64>,
@@ -89,16 +91,16 @@ pub(super) struct Book {
     pub(super) queues: Queues,
     /// The instructions whose offers have to be withdrawn.
     to_retract: BTreeSet<u64>,
-    /// Those with controls that have to be compared with the ledger, or written to it.
+    /// The instructions whose controls must be compared with the ledger, or written to it.
     pub(super) to_publish: BTreeSet<u64>,
     /// Set when there is new work for the publisher.
     pub(super) wakes_publisher: bool,
     pub(super) attempts: usize,
     pub(super) sums: Sums,
-    /// Of the events that were applied.
+    /// The highest position among the applied events.
     newest_position: u64,
     stale: BTreeSet<u64>,
-    /// What the store does not have yet.
+    /// The open instructions with changes that are not stored yet.
     changed: BTreeSet<u64>,
     ended: Vec<QueuedInstruction>,
 }
@@ -154,7 +156,7 @@ impl Book {
         Some(if self.is_closed() { dated.min(self.business_day) } else { dated })
     }
 
-    /// Adds an entry that the store has, or gets by [`Self::edit`].
+    /// Adds an entry that is already stored, or that will be stored by a call to [`Self::edit`].
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
         let (number, counted, wake_on) = (entry.number, Summand::of(&entry, entry.state), SettlementDate::default());
         self.gate.references().queued.extend(entry.notes());
@@ -186,7 +188,7 @@ impl Book {
         self.entries.insert(number, open);
     }
 
-    /// Changes what is stored of an open entry, and notes in its history who did what.
+    /// Changes the stored fields of an open entry, and records the actor and the event in its history.
     pub(super) fn edit(
         &mut self,
         number: u64,
@@ -201,18 +203,18 @@ impl Book {
         self.changed.insert(number);
     }
 
-    /// For a change of what is not stored.
+    /// Marks an entry as stale and returns it, for a change to its in-memory state only.
     pub(super) fn touch(&mut self, number: u64) -> Option<&mut OpenEntry> {
         self.stale.insert(number);
         self.entries.get_mut(&number)
     }
 
-    /// Puts it on hold until a person has looked at it.
+    /// Puts an instruction on hold until an operator has reviewed it.
     pub(super) fn suspend(&mut self, number: u64, why: &str) {
         self.place_desk_hold(number, HoldReason::Suspended(why.to_owned()));
     }
 
-    /// Places a hold on the desk's own behalf, unless there is one.
+    /// Places a hold on the desk's own behalf, unless the instruction already has a hold.
     pub(super) fn place_desk_hold(&mut self, number: u64, why: HoldReason) {
         if self.entries.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
             self.edit(number, DESK, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
@@ -237,7 +239,8 @@ impl Book {
             InstructionEnd::Expired(_) => (KeptState::Expired, "let it expire"),
         };
         if entry.state == KeptState::Cancelled {
-            // before the references stop being queued, so that the gate is never open
+            // Record the cancellation before the references leave the queued set, so that the gate never lets them
+            // settle.
             for (party, reference) in entry.references() {
                 self.add_cancellation(Cancellation { party, reference, by: by.to_owned(), revision: None });
             }
@@ -258,7 +261,8 @@ impl Book {
         self.ended.push(entry);
     }
 
-    /// Takes it out of the queues and the unmatched sides, and ends its match. A kept partner finds that out when it is refreshed.
+    /// Removes an instruction from the queues and the unmatched sides, and ends its match. A queued partner notices on
+    /// its next refresh.
     pub(super) fn unmatch(&mut self, number: u64) {
         self.dequeue(number);
         self.unmatched.remove(SideId::Kept(number));
@@ -273,7 +277,7 @@ impl Book {
         }
     }
 
-    /// Is told when the entry may have changed. `None` if it has ended.
+    /// Returns a receiver that is notified when the entry may have changed, or `None` if the instruction has ended.
     pub(super) fn watch(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
         let (waiters, (waiter, told)) = (&mut self.entries.get_mut(&number)?.waiters, oneshot::channel());
         waiters.retain(|waiter| !waiter.is_closed());
@@ -281,7 +285,7 @@ impl Book {
         Some(told)
     }
 
-    /// Derives what follows from the changes, and returns the entries that have to be stored.
+    /// Recomputes the state of all stale entries, and returns the entries that must be stored.
     pub(super) fn refresh(&mut self) -> Vec<QueuedInstruction> {
         while self.is_started
             && let Some(number) = self.stale.pop_first()
@@ -297,7 +301,7 @@ impl Book {
         changed.chain(std::mem::take(&mut self.ended)).collect()
     }
 
-    /// The open entries that settle together with this one, beginning with itself.
+    /// Returns `number`, followed by the matched open entry that settles together with it, if any.
     pub(super) fn members(&self, number: u64) -> Vec<u64> {
         match self.entries.get(&number).map(|open| &open.entry.partner) {
             Some(Some((id @ SideId::Kept(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
@@ -306,7 +310,8 @@ impl Book {
         }
     }
 
-    /// What it waits for, before a match and funds.
+    /// Returns the state that blocks the instruction regardless of matching and funds: awaiting approval, on hold or
+    /// not due.
     pub(super) fn obstacle(&self, entry: &QueuedInstruction) -> Option<KeptState> {
         let is_early = entry.details.date > Some(self.today) && !is_planted(Flaw::SettledBeforeDate);
         let stop = entry.stop();
@@ -326,7 +331,8 @@ impl Book {
         }
     }
 
-    /// A party that must sign for these entries, but whose current keys or marker secret the desk lacks.
+    /// Returns a party that must sign for these entries, but whose current keys or marker secret the desk does not
+    /// have.
     pub(super) fn blocked_signer(&self, members: &[u64]) -> Option<Party> {
         let entries = members.iter().filter_map(|member| self.entries.get(member));
         entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.why_blocked(party).is_some())
@@ -339,12 +345,14 @@ impl Book {
             && open.settled.is_none()
     }
 
-    /// A release or an approval counts only once the ledger has it: another desk may have placed a stop first.
+    /// Whether the instruction may be submitted. A release or approval counts only once it is on the ledger, because
+    /// another desk may have stopped the instruction first.
     pub(super) fn may_submit(&self, open: &OpenEntry) -> bool {
         self.may_proceed(open) && !open.entry.is_pending()
     }
 
-    /// An offer is withdrawn also if its terms are not those of the instruction, or the buyer has proposed the trade itself.
+    /// Whether the instruction's offer may stay open. It may not if the instruction is stopped, the terms differ, or
+    /// the buyer has proposed the trade itself.
     fn may_stay_offered(&self, open: &OpenEntry) -> bool {
         let terms = open.entry.terms().id();
         let is_its = |offered| offered == open.proposed.unwrap_or(terms);
@@ -420,7 +428,7 @@ impl Book {
         }
     }
 
-    /// Lets the members wait in the queues if they wait only for funds, and else not.
+    /// Adds the members to the funding queues if they are waiting only for funds, and removes them otherwise.
     fn enqueue(&mut self, number: u64, members: &[u64]) {
         let open: Vec<&OpenEntry> = members.iter().filter_map(|member| self.entries.get(member)).collect();
         let is_ready = open.iter().all(|open| self.may_submit(open) && !open.may_settle())

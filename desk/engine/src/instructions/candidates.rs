@@ -12,32 +12,33 @@ use super::queues::Rank;
 #[derive(Debug, Clone)]
 pub(super) struct NettingCandidate {
     pub(super) rank: Rank,
-    /// When it was kept.
+    /// When the instruction was queued.
     pub(super) since: LogTime,
     pub(super) legs: Vec<Leg>,
-    /// `None` if it goes through another desk.
+    /// The trade to net, or `None` if it settles through another desk.
     pub(super) trade: Option<NettedTrade>,
 }
 
 #[derive(Debug)]
 pub(super) struct NettingAccount {
     pub(super) free: i128,
-    /// The settlement for which funds are saved, and what is left to others.
+    /// The settlement for which incoming funds are reserved, and the amount left for other settlements.
     pub(super) saving: Option<(NettingCandidate, i128)>,
 }
 
 #[derive(Debug)]
 pub(super) struct NettingWindow {
-    /// In the order of their ranks.
+    /// The settlements that could be netted, sorted by rank.
     pub(super) candidates: Vec<NettingCandidate>,
-    /// All that they draw on.
+    /// Every account that the candidates draw on.
     pub(super) accounts: BTreeMap<Account, NettingAccount>,
     pub(super) now: LogTime,
-    /// Whether gross settlement waits for this look, so that some of them may not lack funds.
+    /// Whether gross settlement is waiting for this netting run, in which case some candidates may have sufficient
+    /// funds.
     pub(super) is_before_gross: bool,
 }
 
-/// What these settlements take from each account, less what they pay into it.
+/// Returns the net debit of each account that pays more than it receives in these settlements.
 pub(super) fn net_debits<'a>(set: impl Iterator<Item = &'a NettingCandidate>) -> Vec<Need> {
     let mut debits = BTreeMap::<Account, i128>::new();
     for leg in set.flat_map(|candidate| &candidate.legs) {

@@ -1,7 +1,7 @@
 //! Holds, releases, approvals, amendments and cancellations.
 //!
-//! A change that stops an instruction takes effect only once nothing can settle it: its attempt has ended, and its offer is withdrawn.
-//! If it has settled by then, that is the answer.
+//! A change that stops an instruction takes effect only once the instruction can no longer settle: its attempt has
+//! ended, and its offer is withdrawn. If the instruction has settled by then, the response says so.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,17 +32,17 @@ use crate::base::error::{EngineError, outcome_unknown};
 use crate::model::caller::Caller;
 use crate::model::request::{KeptChange, KeptName};
 
-/// The file that asks for a change.
+/// Identifies the trade file that requests a change.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FileMark {
     pub(crate) id: Option<u64>,
-    /// Whether its sums are above what needs an approval.
+    /// Whether the file's totals exceed an approval threshold.
     pub(crate) needs_approval: bool,
 }
 
-/// How long a change waits for what the journal's gaps hide.
+/// How long a change waits for ledger reads that cover the journal's gaps.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a caller waits for a change. It goes on afterwards.
+/// How long a caller waits for a change. After the timeout, the change continues in the background.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Changes queued instructions.
@@ -95,7 +95,7 @@ impl Changes {
         self.make_change(caller, number, None, change.clone(), Some(file)).await
     }
 
-    /// Returns when the change is durable.
+    /// Applies a change in a separate task, and returns once the change is durable.
     async fn make_change(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
@@ -109,7 +109,7 @@ impl Changes {
         let late =
             || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
         let changed = timeout(ANSWER_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
-        // a refusal, too, may tell of what is not durable yet
+        // Sync even after a refusal, which may also reveal state that is not durable yet.
         self.state.store.sync().await.map_err(outcome_unknown)?;
         changed
     }
@@ -159,7 +159,7 @@ impl Changes {
         }
         let actor = Actor::of(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
         let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
-        // a first stop catches up later, so that nothing starts meanwhile
+        // An instruction's first stop catches up only after blocking new attempts, so that none starts in the meantime.
         let catches_up_first = before.end.is_none() && (stops == 0 || before.stop().is_some());
         if catches_up_first {
             self.catch_up(before).await;
@@ -173,7 +173,8 @@ impl Changes {
         }
         self.state.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
         if stops > 0 && before.end.is_none() && !is_planted(Flaw::StopAnsweredAtOnce) {
-            // another desk may have settled or offered it. While the ledger is down, a stop takes effect all the same
+            // Another desk may have settled or offered the instruction. A stop takes effect even while the ledger is
+            // down.
             if !catches_up_first {
                 self.catch_up(before.clone()).await;
             }
@@ -197,7 +198,8 @@ impl Changes {
         }
     }
 
-    /// Learns what other desks have done to an instruction. If the ledger does not respond, what is known counts.
+    /// Reads the changes that other desks have made to an instruction. If the ledger does not respond, the last known
+    /// state is used.
     async fn catch_up(&self, entry: QueuedInstruction) {
         drop(self.follower.confirm().await);
         let read = async {
@@ -207,7 +209,7 @@ impl Changes {
         drop(timeout(READ_TIMEOUT, Box::pin(read)).await);
     }
 
-    /// Applies only what the change is about: the desk may have changed other fields meanwhile.
+    /// Applies only the fields that the change affects, because the desk may have changed other fields in the meantime.
     fn apply(
         &self,
         book: &mut Book,
@@ -245,7 +247,7 @@ impl Changes {
         }
     }
 
-    /// The entry after a change, or `None` if that changes nothing.
+    /// Validates a change and returns the resulting entry, or `None` if the change has no effect.
     async fn changed(
         &self,
         caller: &dyn Caller,
@@ -270,7 +272,7 @@ impl Changes {
             (Some(_), _) => return Err(has_ended(before, change)),
         }
         if let KeptChange::Amend(amendment) = change {
-            // if the ledger is unreachable, its last known date counts
+            // If the ledger is unreachable, its last known date is used.
             drop(self.calendar.refresh().await);
             self.gate.totals.refresh(&self.gate.rules()).await?;
 
@@ -325,7 +327,7 @@ fn is_amended_beyond_priority(before: &InstructionDetails, after: &InstructionDe
     *before != InstructionDetails { priority: before.priority, ..after.clone() }
 }
 
-/// Who lets an instruction settle has to be permitted to send it.
+/// Checks that the caller could submit the instruction, which is also required for releasing or approving it.
 fn may_submit(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let may = |party| caller.may_act_for(party).and_then(|()| caller.may_deliver(party, &entry.legs_at_most()));
     entry.details.signers().iter().try_for_each(may)

@@ -15,7 +15,8 @@ const AFTER_BACKUP: &str = "the desk has started from a backup, which lacks the 
     Repeat those, then release it, or all such with POST /v1/day/release";
 const AFTER_NEW_JOURNAL: &str = "the desk has started with a new journal, so the ledger may have been restored or replaced. \
     If it is still to settle, release it, or all such with POST /v1/day/release";
-/// The text before and after the token's name. A file's comes first, because it ends like a request's.
+/// The stored text before and after the token's name, for each hold source. The file entry must come first, because it
+/// has the same suffix as the request entry.
 const CALLER_HOLDS: [(HoldSource, &str, &str); 3] = [
     (HoldSource::File, "a file of ", " has put it on hold"),
     (HoldSource::Request, "", " has put it on hold"),

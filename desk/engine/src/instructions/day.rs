@@ -32,7 +32,7 @@ use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
 use crate::settle::settings::DaySettings;
 
-/// Queues instructions, and settles them when it can. It only delegates to its components.
+/// Queues instructions and settles them when possible. A facade that delegates to its components.
 #[derive(Debug)]
 pub struct Day {
     pub(super) calendar: Arc<Calendar>,
@@ -68,31 +68,28 @@ impl Day {
         self.calendar.timestamp()
     }
 
-    /// The date of the ledger's time in that zone.
+    /// Returns the date of the current log time in the desk's time zone.
     pub fn today(&self) -> SettlementDate {
         self.calendar.today()
     }
 
-    /// Whether any amount needs an approval.
+    /// Whether any approval threshold is configured.
     pub fn has_approvals(&self) -> bool {
         !self.gate.rules().approval_above.is_empty()
     }
 
-    /// Whether it needs an approval to deliver so much.
+    /// Whether delivering `quantity` of `asset` requires an approval.
     pub fn is_above_approval(&self, asset: &AssetType, quantity: Quantity) -> bool {
         self.gate.rules().is_above_approval(asset, quantity)
     }
 
-    /// The settings, as far as they concern a caller.
-    ///
-    /// # Errors
-    /// If no node answers about an asset.
+    /// Returns the settings that are visible to the caller.
     pub async fn settings(&self, sight: &Sight) -> Result<DaySettings, Problem> {
         self.gate.rules().shown(sight, &self.names, &self.assets).await
     }
 
-    /// Changes the settings that `change` names, and returns them all. A trial only says what they would be. Approval amounts and
-    /// tolerances count for what is kept or amended from then on.
+    /// Updates the settings that `change` names, and returns all settings. A dry run only returns what they would be.
+    /// Approval thresholds and tolerances apply to instructions that are queued or amended afterwards.
     ///
     /// # Errors
     /// If a setting is invalid, or cannot be stored.
@@ -101,7 +98,8 @@ impl Day {
         let rules = self.gate.rules().changed(change, &self.names, &self.assets).await?;
         let shown = rules.shown(&Sight::ALL, &self.names, &self.assets).await?;
         if !is_trial {
-            // in this order, because the write goes on if the caller leaves
+            // Update the in-memory rules before awaiting the write, because the write continues even if the caller
+            // disconnects.
             let stored = self.state.store.set_settings(rules.encode());
             self.calendar.set_days(rules.days.clone());
             self.gate.set_rules(rules);
@@ -117,15 +115,17 @@ impl Day {
         Ok(shown)
     }
 
-    /// Keeps an instruction. Answers when it is durable, and has settled or is known to wait, or after ten seconds.
+    /// Queues an instruction. Returns once the instruction is durable and has either settled or is known to be waiting,
+    /// or after ten seconds.
     ///
     /// # Errors
-    /// If it is invalid or not permitted, or its reference stands for something else. The same instruction again is no error.
+    /// Fails if the instruction is invalid or not permitted, or its reference is used for something else. Resubmitting
+    /// the same instruction is not an error.
     pub async fn keep(&self, caller: &Arc<dyn Caller>, request: KeptRequest) -> Result<KeptView, EngineError> {
         self.intake.keep(caller, request).await
     }
 
-    /// As [`Self::keep`], for several in their order.
+    /// Queues several instructions in order, as [`Self::enqueue`] does.
     pub async fn keep_all(
         &self,
         caller: &Arc<dyn Caller>,
@@ -134,10 +134,7 @@ impl Day {
         self.intake.keep_all(caller, requests).await
     }
 
-    /// Says what [`Self::keep`] would do, and changes nothing.
-    ///
-    /// # Errors
-    /// As [`Self::keep`].
+    /// Describes what [`Self::enqueue`] would do, without changing anything.
     pub async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
         self.intake.preview(caller, request).await
     }
@@ -150,10 +147,11 @@ impl Day {
         self.intake.admit_all(caller, requests).await
     }
 
-    /// Changes a kept instruction, and answers with its state then. A change that has happened already is no error.
+    /// Changes a queued instruction, and returns its new state. Repeating a change is not an error.
     ///
     /// # Errors
-    /// If it has ended, also just now; if the caller may not; or if it is not known in time whether it has settled.
+    /// Fails if the instruction has ended, even during the call, or the caller is not permitted. Also fails if the
+    /// outcome of an attempt in flight is not known in time.
     pub async fn change(
         &self,
         caller: &Arc<dyn Caller>,
@@ -163,7 +161,8 @@ impl Day {
         self.changes.change(caller, name, change).await
     }
 
-    /// The same for a line of a file, which does not wait for what follows from it. A trial only checks it.
+    /// Changes a queued instruction for a file line, without waiting for the resulting state. A dry run only validates
+    /// the change.
     pub(crate) async fn change_by_file(
         &self,
         caller: &Arc<dyn Caller>,
@@ -175,10 +174,7 @@ impl Day {
         self.changes.change_by_file(caller, number, change, file, is_trial).await
     }
 
-    /// Says what the instruction would be after [`Self::change`], and changes nothing.
-    ///
-    /// # Errors
-    /// As [`Self::change`].
+    /// Describes the instruction as it would be after [`Self::change`], without changing anything.
     pub async fn preview_change(
         &self,
         caller: &dyn Caller,
@@ -188,57 +184,45 @@ impl Day {
         self.changes.preview_change(caller, name, change).await
     }
 
-    /// Releases all that the desk has put on hold when it started from a backup or with a new journal, as far as the caller may.
-    /// Returns their number.
-    ///
-    /// # Errors
-    /// If that cannot be recorded.
+    /// Releases the instructions that the desk put on hold when it started from a backup or with a new journal, as far
+    /// as the caller is permitted. Returns how many were released.
     pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
         self.changes.release_after_restore(caller).await
     }
 
-    /// A kept instruction, as it is now.
+    /// Returns the current state of a queued instruction.
     ///
     /// # Errors
-    /// If there is none, several parties use the reference, or the store fails.
+    /// Fails if there is no such instruction, several parties use the reference, or the store fails.
     pub async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
         self.queries.get(sight, name).await
     }
 
-    /// A page of kept instructions.
-    ///
-    /// # Errors
-    /// If a condition is invalid, or the store fails.
+    /// Returns one page of queued instructions.
     pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
         self.queries.list(sight, search).await
     }
 
     /// The sums of the open instructions, and of those that have ended today.
-    ///
-    /// # Errors
-    /// If no node answers about an asset.
     pub async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
         self.queries.sums(sight).await
     }
 
-    /// The instructions of a file, as far as the caller sees them.
-    ///
-    /// # Errors
-    /// If the store fails, or no node answers about an asset.
+    /// Returns the instructions of a file that are visible to the caller.
     pub async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
         self.files.of_file(sight, file).await
     }
 
-    /// The files that have instructions awaiting approval, each with their number.
+    /// Returns the number of instructions awaiting approval, by file id.
     pub fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
         self.files.files_awaiting_approval(sight)
     }
 
-    /// Approves all instructions of a file that wait for it, or none. Returns their number. With a `digest`, they have to be the
-    /// ones that it stands for.
+    /// Atomically approves all of a file's instructions that await approval, and returns how many there were. If
+    /// `digest` is given, the instructions must match it.
     ///
     /// # Errors
-    /// If the caller has written one of them or may not send it, or if they have changed.
+    /// Fails if the caller wrote one of the instructions or may not submit it, or if the instructions have changed.
     pub async fn approve_file(&self, caller: &dyn Caller, file: u64, digest: Option<&str>) -> Result<usize, Problem> {
         self.files.approve_file(caller, file, digest).await
     }
@@ -249,23 +233,20 @@ impl Day {
             .with_book(|book| views.iter().for_each(|view| book.note_seen(caller.name(), view.number, view.version)));
     }
 
-    /// The same for the instructions of a file's approval.
+    /// Records that a caller was shown the instructions of a file that await approval.
     pub fn note_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
         self.files.note_file_seen(caller, file, &approval.digest);
     }
 
-    /// Brings the exceptions up to date now. Otherwise that happens in the background.
-    ///
-    /// # Errors
-    /// If the store or the journal fails.
+    /// Immediately checks for instructions that settled despite a stop. The check otherwise runs in the background.
     pub async fn find_exceptions(&self) -> Result<(), Problem> {
         drop(self.follower.confirm().await);
         self.reconciler.read_events().await?;
         self.auditor.sweep().await
     }
 
-    /// Names the owners of the holds that format 1 has stored. Call it before the engine runs. An unknown token's hold becomes the
-    /// administrators'.
+    /// Sets each token's hold level, for migrating holds stored in format 1. Call this before the engine runs. A hold
+    /// by an unknown token becomes an administrator's hold.
     pub fn set_token_levels(&self, levels: BTreeMap<String, HoldLevel>) {
         drop(self.reconciler.token_levels.set(levels));
     }
@@ -291,10 +272,10 @@ impl Day {
         self.state.store.clear_doubt().await.map_err(DeskFault::Journal)
     }
 
-    /// Settles what becomes possible. Returns only if the store has failed.
+    /// Runs the background tasks that settle queued instructions. Returns only if the store fails.
     pub(crate) async fn run(&self) -> DeskFault {
         tokio::select! {
-            // the desk stops with the fault
+            // Cancelling the other branches is safe, because the desk stops on this fault.
             biased;
             fault = self.state.store.until_failed() => fault,
             never = self.scheduler.schedule_for_ever() => never,

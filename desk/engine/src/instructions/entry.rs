@@ -1,4 +1,4 @@
-//! A kept instruction as it is stored. The encodings are part of the store's format.
+//! The stored form of a queued instruction. The encodings are part of the store's format.
 
 mod controls;
 
@@ -19,9 +19,9 @@ use crate::settle::daily_totals::Delivery;
 
 pub(super) use controls::{Actor, InstructionControls};
 
-/// The steps of a history that are kept: the first, and the newest.
+/// The maximum number of steps in an instruction's history. The first step and the newest ones are retained.
 const HISTORY_MAX: usize = 200;
-/// Stands in a history for the desk itself. No token has such a name.
+/// The actor name of the desk itself in an instruction's history. No token can have this name.
 pub(super) const DESK: &str = "the desk";
 
 /// The lifecycle state of a queued instruction. `settled`, `cancelled` and `expired` are final.
@@ -54,7 +54,7 @@ pub enum KeptState {
 }
 
 impl KeptState {
-    /// In the order of a life.
+    /// All states, in lifecycle order.
     pub const ALL: [Self; 9] = [
         Self::AwaitingApproval,
         Self::OnHold,
@@ -67,7 +67,7 @@ impl KeptState {
         Self::Expired,
     ];
 
-    /// As JSON writes it.
+    /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::AwaitingApproval => "awaiting_approval",
@@ -82,25 +82,25 @@ impl KeptState {
         }
     }
 
-    /// As people read it.
+    /// Returns the state's name for display, with spaces instead of underscores.
     pub fn words(self) -> String {
         self.name().replace('_', " ")
     }
 
-    /// Whether nothing changes it any more.
+    /// Whether the instruction can never leave this state.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Settled | Self::Cancelled | Self::Expired)
     }
 }
 
-/// What an instruction asks for, in the ledger's terms.
+/// The details of an instruction, resolved to ledger parties, assets and quantities.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct InstructionDetails {
     pub(super) action: KeptAction,
     pub(super) deliver: Leg,
-    /// Of a trade or a swap.
+    /// The leg that the party receives in a trade or a swap.
     pub(super) receive: Option<Leg>,
-    /// Of a swap.
+    /// The counterparty's reference, for a swap.
     pub(super) counterparty_reference: Option<SettlementReference>,
     pub(super) common_reference: Option<SettlementReference>,
     pub(super) date: Option<SettlementDate>,
@@ -122,12 +122,12 @@ impl InstructionDetails {
         [self.deliver].into_iter().chain(self.receive).collect()
     }
 
-    /// The parties that it is sent for.
+    /// Returns the parties that must sign for the instruction.
     pub(super) fn signers(&self) -> Vec<Party> {
         [self.party()].into_iter().chain((self.action == KeptAction::Swap).then_some(self.counterparty())).collect()
     }
 
-    /// Whether it is the side of a trade that pays the cash.
+    /// Whether the instruction is the side of a trade that pays the cash.
     pub(super) fn is_purchase(&self) -> bool {
         let cash = self.receive.map(|receive| security_and_cash([self.deliver, receive])[1]);
         self.action == KeptAction::Trade && cash == Some(self.deliver)
@@ -143,49 +143,49 @@ impl InstructionDetails {
 pub(super) enum InstructionEnd {
     Settled {
         transaction: TransactionId,
-        /// As readers of the journal write it.
+        /// The journal cursor of the settlement event.
         position: String,
         legs: Vec<Leg>,
         is_netted: bool,
     },
-    /// By this token.
+    /// The instruction was cancelled by the token with this name.
     Cancelled(String),
-    /// In this state.
+    /// The instruction expired while it was in this state.
     Expired(KeptState),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct QueuedInstruction {
-    /// Ascends with the time at which it was kept.
+    /// The instruction's serial number, which increases with the time of queueing.
     pub(super) number: u64,
     pub(super) reference: SettlementReference,
     pub(super) details: InstructionDetails,
-    /// The digest of its first details, by which a repeat is known after an amendment.
+    /// The digest of the original details, which identifies a resubmission even after an amendment.
     pub(super) first_digest: [u8; 32],
-    /// 1, and one more for each amendment.
+    /// Starts at 1, and increases with each amendment.
     pub(super) version: u32,
-    /// The last day and the tolerance that count: those of the details, or the defaults.
+    /// The effective last day. Like `tolerance`, it comes from the details or else from the defaults.
     pub(super) last_day: SettlementDate,
     pub(super) tolerance: Quantity,
     /// Whether the counterparty of a trade instructs at another desk.
     pub(super) is_remote: bool,
-    /// The file that has brought it.
+    /// The id of the file that the instruction came from.
     pub(super) file: Option<u64>,
     pub(super) approval: Approval,
-    /// The tokens that have written or amended it.
+    /// The names of the tokens that submitted or amended the instruction.
     pub(super) authors: Vec<String>,
-    /// The desk's own hold. Those of tokens are among the controls.
+    /// The hold that the desk itself placed. Holds placed by tokens are in `controls`.
     pub(super) hold: Option<HoldReason>,
-    /// The side that it has matched, with the counterparty's reference.
+    /// The matched side of the trade, with the counterparty's reference.
     pub(super) partner: Option<(SideId, SettlementReference)>,
-    /// Whether its offer is open on the ledger.
+    /// Whether the instruction's offer is open on the ledger.
     pub(super) is_offered: bool,
-    /// Its last state other than `settling`, unless it has had none.
+    /// The last state other than `settling`, or `settling` if there has been no other.
     pub(super) state: KeptState,
-    /// With the time at which the desk has learned of it.
+    /// How the instruction ended, and when the desk learned of that.
     pub(super) end: Option<(InstructionEnd, LogTime)>,
     pub(super) history: Vec<HistoryStep>,
-    /// Format 2 stores them after the other fields.
+    /// The holds, approvals and cancellations shared between desks. Format 2 stores them after the other fields.
     #[borsh(skip)]
     pub(super) controls: InstructionControls,
 }
@@ -195,7 +195,7 @@ impl QueuedInstruction {
         self.details.party()
     }
 
-    /// The references that it uses up, beginning with its party's.
+    /// Returns the references that the instruction consumes, starting with its own party's.
     pub(super) fn references(&self) -> Vec<(Party, SettlementReference)> {
         let theirs = self.details.counterparty_reference.clone().map(|theirs| (self.details.counterparty(), theirs));
         [(self.party(), self.reference.clone())].into_iter().chain(theirs).collect()
@@ -205,18 +205,18 @@ impl QueuedInstruction {
         self.references().iter().map(|(party, reference)| NoteId::of_reference(party, reference)).collect()
     }
 
-    /// The terms that its party would propose.
+    /// Returns the terms that the instruction's party would propose.
     pub(super) fn terms(&self) -> Terms {
         Terms::referenced(self.details.legs(), &self.party(), &self.reference)
     }
 
-    /// Whether it reaches its counterparty by an offer on the ledger.
+    /// Whether the instruction reaches its counterparty through an offer on the ledger.
     pub(super) fn makes_offers(&self) -> bool {
         self.is_remote && self.details.action == KeptAction::Trade && !self.details.is_purchase()
     }
 
-    /// Whether the settlement under its reference is an offer that has not settled. One that the journal has from the ledger's state,
-    /// and a plain proposal, are known by their terms.
+    /// Whether `record`, found under the instruction's reference, is an unsettled offer. An offer imported from the
+    /// ledger's state, or a plain proposal, is recognised by its terms.
     pub(super) fn is_offered_by(&self, record: &SettlementRecord) -> bool {
         let is_derived =
             record.given_to(&self.party(), &self.reference).is_none() && OfferReference::of(record).is_some();
@@ -225,19 +225,21 @@ impl QueuedInstruction {
             && (is_derived || record.terms == Some(self.terms().id()))
     }
 
-    /// Whether its party has proposed its legs without keeping them. The terms may have the nonce of another reference.
+    /// Whether `record` is an unqueued proposal of the same legs by the instruction's party. The terms may have the
+    /// nonce of another reference.
     pub(super) fn is_proposed_by(&self, record: &SettlementRecord) -> bool {
         record.given_to(&self.party(), &self.reference) == Some(EventKind::Proposed)
             && record.has_legs(&self.details.legs())
     }
 
-    /// The offers with one date and one common reference are numbered from 1 without a hole, so that the ledger can be asked for all.
+    /// Returns the offer reference with number 0. Offers with the same date and common reference are numbered
+    /// consecutively from 1, so that all can be looked up on the ledger.
     pub(super) fn offer_before_first(&self) -> OfferReference<'_> {
         let (date, common) = (self.details.date, self.details.common_reference.as_ref().map(link_of));
         OfferReference { own: self.reference.as_str(), number: 0, date, common }
     }
 
-    /// Its side of a trade.
+    /// Returns the instruction's side for matching, or `None` if it is not a trade.
     pub(super) fn side(&self) -> Option<Side> {
         let receive = self.details.receive.filter(|_| self.details.action == KeptAction::Trade)?;
         let [security, cash] = security_and_cash([self.details.deliver, receive]);
@@ -252,7 +254,7 @@ impl QueuedInstruction {
         })
     }
 
-    /// Its legs with the most cash that it may pay.
+    /// Returns the legs with the cash increased by the full tolerance.
     pub(super) fn legs_at_most(&self) -> Vec<Leg> {
         let Leg { quantity, .. } = self.details.deliver;
         let deliver =
@@ -260,7 +262,7 @@ impl QueuedInstruction {
         [deliver].into_iter().chain(self.details.receive).collect()
     }
 
-    /// The most that each of its signers delivers.
+    /// Returns the maximum delivery of each of the instruction's signers.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = Delivery> {
         self.notes().into_iter().zip(self.legs_at_most()).map(|(note, leg)| Delivery {
             reference: Some(note),
@@ -269,7 +271,7 @@ impl QueuedInstruction {
         })
     }
 
-    /// Whether a settlement under its reference is the one that it asks for.
+    /// Whether `record` has settled the instruction's legs, within the tolerance.
     pub(super) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
         let is_tolerated = |leg: &Leg| {
             let own = self.details.deliver;

@@ -1,4 +1,5 @@
-//! Finds cancelled instructions that have settled anyway, through a wallet or an older desk. The book does that for open ones.
+//! Finds cancelled instructions that settled anyway, through a wallet or an older desk. The book detects the same for
+//! open instructions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use crate::history::journal::Journal;
 use crate::model::control::Stop;
 use crate::model::record::SettlementStatus;
 
-/// Instructions that are compared with the journal together. Payments wait for the journal meanwhile.
+/// The number of instructions per comparison with the journal. Each comparison blocks payments from using the journal.
 const PAGE_ENTRIES: usize = 256;
-/// The pause after a sweep is so many times as long as the sweep, and at least [`PAUSE_MIN`].
+/// The pause after a sweep, as a multiple of the sweep's duration. The pause is at least [`PAUSE_MIN`].
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
@@ -62,7 +63,7 @@ impl Auditor {
         }
     }
 
-    /// An instruction that has ended, with its exception if it has one by now.
+    /// Checks whether an ended instruction has settled despite a stop, and returns it with any such exception recorded.
     pub(super) async fn checked(&self, mut entry: QueuedInstruction) -> Result<QueuedInstruction, Problem> {
         let stop = match &entry.end {
             Some((InstructionEnd::Cancelled(_), _)) => Some(Stop::Cancelled),
@@ -72,7 +73,8 @@ impl Auditor {
         let Some(stop) = stop.filter(|_| entry.controls.exception.is_none()) else { return Ok(entry) };
         for reference in entry.references() {
             let Some(record) = self.reconciler.use_of(&reference).await? else { continue };
-            // the desk itself asks to cancel an instruction whose reference was used for something else
+            // Not an exception: the desk itself advises cancelling an instruction whose reference was used for
+            // something else.
             let was_known = matches!(entry.hold, Some(HoldReason::Suspended(_))) && !entry.has_settled_as(&record);
             let is_visible = entry.details.signers().iter().all(|party| record.involves(party));
             if record.status() == SettlementStatus::Settled && is_visible && !was_known {

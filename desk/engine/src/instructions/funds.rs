@@ -1,6 +1,7 @@
-//! What the parties of waiting instructions have free, and when that has to be read again.
+//! Tracks the free funds of the parties with waiting instructions, and schedules rereads of their balances.
 //!
-//! It is an estimate: the ledger decides. Too much lets an attempt fail, too little is corrected when an attempt ends.
+//! The amounts are estimates, and the ledger decides. An overestimate makes an attempt fail, and an underestimate is
+//! corrected when an attempt ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,15 +9,16 @@ use std::time::Duration;
 use ledger::{AssetType, Party};
 use tokio::time::Instant;
 
-/// Reads under way at most.
+/// The maximum number of balance reads in flight.
 const READS_MAX: usize = 8;
-/// A read for an arrival waits this many times as long as the last one took, so that payments are not slowed.
+/// The pause before rereading a balance after incoming funds, as a multiple of the cost of a read, so that payments are
+/// not slowed.
 const PAUSE_FACTOR: u32 = 9;
-/// The same for a read that no event has called for.
+/// The pause before a periodic reread that no event has prompted, as a multiple of the cost of a read.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
-/// What a party's first read is taken to cost at most.
+/// The cap on the estimated cost of a party's first balance read.
 const FIRST_COST_MAX: Duration = Duration::from_millis(100);
-/// The shortest such pause.
+/// The minimum pause before a reread that is not urgent.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// A party's holding of one asset.
@@ -24,7 +26,7 @@ pub(super) type Account = (Party, AssetType);
 /// Minor units by asset.
 pub(super) type Amounts = BTreeMap<AssetType, i128>;
 
-/// What an attempt takes from an account.
+/// The amount that an attempt debits from an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Need {
     pub(super) account: Account,
@@ -33,28 +35,29 @@ pub(super) struct Need {
 
 #[derive(Debug, Default)]
 struct PartyFunds {
-    /// The needs that wait or are under way.
+    /// The number of waiting or in-flight needs that draw on this party.
     users: usize,
-    /// What was read, less what attempts may have taken since.
+    /// The free funds at the last read, less what attempts may have spent since.
     free: Option<Amounts>,
-    /// The tick at which that read began.
+    /// The tick at which the last completed read started.
     as_of: u64,
-    /// What the attempts under way take.
+    /// The funds reserved by the attempts in flight.
     reserved: Amounts,
-    /// The tick of the read under way, and what it may not show.
+    /// The tick of the read in flight, and the reservations that its result may not reflect.
     reading: Option<(u64, Amounts)>,
     /// How long the last read took.
     took: Option<Duration>,
-    /// When it ended, and what a read is taken to cost.
+    /// When the last read finished, and the estimated cost of a read.
     rest: Option<(Instant, Duration)>,
-    /// The assets that have been needed.
+    /// The assets that the party's instructions have needed.
     assets: BTreeSet<AssetType>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Funds {
     parties: BTreeMap<Party, PartyFunds>,
-    /// Those to read at once, those to read after their pause, and those to read after the longer one.
+    /// The parties to read immediately. Those in `stale` are read after a pause, and those in `swept` after a longer
+    /// pause.
     urgent: BTreeSet<Party>,
     stale: BTreeSet<Party>,
     swept: BTreeSet<Party>,
@@ -76,12 +79,12 @@ impl Funds {
         Some(self.parties.get(party)?.free.as_ref()?.get(asset).copied().unwrap_or_default().max(0))
     }
 
-    /// Whether a read has ended that began after this tick.
+    /// Whether a read of the party's funds that started after `tick` has completed.
     pub(super) fn is_newer(&self, party: &Party, tick: u64) -> bool {
         self.parties.get(party).is_some_and(|funds| funds.as_of > tick)
     }
 
-    /// Follows a party's funds until [`Self::unwatch`], and has them read.
+    /// Tracks a party's funds until [`Self::unwatch`], and schedules a read.
     pub(super) fn watch(&mut self, (party, asset): Account) {
         let funds = self.parties.entry(party).or_default();
         funds.users += 1;
@@ -111,7 +114,7 @@ impl Funds {
         self.unwatch(party);
     }
 
-    /// Notes that an account may have received something.
+    /// Schedules a reread, because the account may have received funds.
     pub(super) fn suspect(&mut self, (party, asset): Account) {
         if self.parties.get(&party).is_some_and(|funds| funds.assets.contains(&asset)) {
             self.stale.insert(party);
@@ -130,12 +133,12 @@ impl Funds {
         self.reads > 0 || self.has_reads_to_begin()
     }
 
-    /// Whether every known arrival has been read.
+    /// Whether the estimates reflect all known incoming funds.
     pub(super) fn are_current(&self) -> bool {
         self.reads == 0 && self.urgent.is_empty() && self.stale.is_empty()
     }
 
-    /// The parties to read now.
+    /// Marks the reads that are due as started, and returns their parties.
     pub(super) fn begin_reads(&mut self) -> Vec<Party> {
         let now = Instant::now();
         let is_idle = |party: &&Party| self.parties.get(party).is_some_and(|funds| funds.reading.is_none());
@@ -159,7 +162,7 @@ impl Funds {
         due
     }
 
-    /// `None` if the read has failed.
+    /// Records the result of a balance read. `read` is `None` if the read failed.
     pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, took: Duration) {
         self.reads -= 1;
         let funds = self.parties.entry(party).or_default();
@@ -168,7 +171,7 @@ impl Funds {
             Some(mut free) => {
                 unseen.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
                 (funds.free, funds.as_of) = (Some(free), tick);
-                // one slow read says more about an outage than about their cost
+                // Take the faster of the last two reads, because a single slow read usually indicates an outage.
                 let cost = took.min(funds.took.replace(took).unwrap_or(FIRST_COST_MAX));
                 funds.rest = Some((Instant::now(), cost));
             }

@@ -7,7 +7,7 @@ use crate::model::control::HoldSource;
 /// Who placed a hold, and therefore what releases it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HoldReason {
-    /// The token with this name asked for it. Format 2 stores such a hold with the controls.
+    /// The token with this name requested the hold. Format 2 stores such a hold with the controls.
     Caller(String, HoldSource),
     /// The desk started from a backup.
     Backup,

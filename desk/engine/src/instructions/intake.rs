@@ -1,4 +1,4 @@
-//! Takes new instructions into the book, each reference once.
+//! Admits new instructions into the book, at most one per reference.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,21 +29,21 @@ use crate::model::request::KeptRequest;
 use crate::settle::control_log::ControlLog;
 use crate::settle::gate::{ReferenceGuard, SettlementGate};
 
-/// Open instructions at most. Each takes about three kilobytes of memory.
+/// The maximum number of open instructions. Each takes about three kilobytes of memory.
 const OPEN_MAX: usize = 500_000;
-/// Instructions that enter the book together, so that their priorities count among them.
+/// The number of instructions that enter the book together, so that their priorities apply among them.
 const TOGETHER_MAX: usize = 1_024;
-/// Every attempt catches up again, so a request does not wait longer for that.
+/// How long a request waits to catch up with the ledger. It can be short, because every attempt catches up again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Instructions that are read side by side.
+/// The maximum number of requests that are parsed concurrently.
 const READING_MAX: usize = 64;
 
-/// An instruction that is understood, with what the journal has of it.
+/// A parsed instruction that is not admitted yet, with its related journal records.
 struct Draft {
     entry: QueuedInstruction,
-    /// The settlement that has used one of its references.
+    /// The settlement that has already used one of the instruction's references.
     used: Option<SettlementRecord>,
-    /// An earlier offer of it.
+    /// An earlier offer for the instruction.
     offered: Option<SettlementRecord>,
     chains: Vec<ControlChain>,
     hold: Option<HoldSource>,
@@ -140,11 +140,11 @@ impl Intake {
         let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
-            // so that it can choose among all offers that have been made. Without them it is kept all the same
+            // Catch up so that matching sees all existing offers. If that fails, the instructions are still queued.
             drop(self.follower.confirm().await);
             drop(self.reconciler.read_events().await);
         }
-        // from the look at the store until the entries are in it
+        // Hold the lock from the duplicate check in the store until the new entries are written.
         let mut last_number = self.last_number.lock().await;
         let references = drafts.iter().flatten().flat_map(|draft| draft.entry.references()).collect();
         let mut known = match self.state.store.numbers_of(references).await {
@@ -198,7 +198,7 @@ impl Intake {
                 book.insert(entry);
                 book.edit(number, caller.name(), what, |_entry| {});
                 book.merge_controls(number, &chains);
-                // a release may have passed since the markers were read
+                // A release may have committed since the markers were read.
                 book.wakes_publisher |=
                     chains.iter().any(|it| !it.revisions.is_empty()) && book.to_publish.insert(number);
                 offered.iter().for_each(|record| book.apply(record));
@@ -244,7 +244,8 @@ impl Intake {
         Ok(Draft { entry, used, offered, chains, hold, _claim: claim })
     }
 
-    /// Gives a new instruction the stops that it asks for or needs. One that has settled already gets none.
+    /// Adds the holds, approval requirement and cancellation that apply to a new instruction, unless it has already
+    /// settled.
     fn add_controls(&self, caller: &dyn Caller, Draft { entry, used, hold, .. }: &mut Draft, is_trial: bool) {
         if used.is_some() {
             return;
@@ -257,7 +258,8 @@ impl Intake {
         cancelled.iter().for_each(|it| entry.cancel(&it.by, now));
     }
 
-    /// Brings the journal, the date and the daily totals up to date. If the ledger is unreachable, what is known counts.
+    /// Brings the journal, the date and the daily totals up to date. If the ledger is unreachable, the last known state
+    /// is used.
     async fn catch_up(&self) -> Result<(), Problem> {
         if self.follower.outage().is_none() {
             drop(timeout(CATCH_UP_TIMEOUT, self.controls.catch_up()).await);
@@ -266,7 +268,8 @@ impl Intake {
         self.gate.totals.refresh(&self.gate.rules()).await
     }
 
-    /// `known` has the instructions that have its references.
+    /// Decides whether a draft is new or a resubmission. `existing` lists the instructions that already have the
+    /// draft's references.
     async fn admission(
         &self,
         caller: &dyn Caller,
@@ -289,7 +292,8 @@ impl Intake {
     }
 }
 
-/// The number of a kept instruction, if the new one says what it said at first or says now.
+/// Returns the number of the `existing` instruction if `new` matches its original or current details. Otherwise fails,
+/// because the reference is taken.
 fn expect_repeat(kept: &QueuedInstruction, new: &QueuedInstruction) -> Result<u64, EngineError> {
     if kept.reference == new.reference && (kept.first_digest == new.first_digest || kept.details == new.details) {
         return Ok(kept.number);

@@ -12,19 +12,21 @@ use ledger::{AssetType, Leg, Party, Quantity, SettlementReference};
 
 use crate::model::calendar::SettlementDate;
 
-/// The codes of ISO 4217 for money. Desks have to agree on which leg is the cash, so this list never changes.
+/// The ISO 4217 currency codes. Desks must agree on which leg is the cash, so this list never changes.
 const CURRENCIES: &str = "AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD \
     CDF CHF CLP CNH CNY COP CRC CUP CVE CZK DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF \
     IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR KMF KPW KRW KWD KYD KZT LAK LBP LKR LRD LSL LYD MAD MDL MGA MKD MMK MNT MOP MRU \
     MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB RWF SAR SBD SCR SDG SEK SGD SHP \
     SLE SOS SRD SSP STN SYP SZL THB TJS TMT TND TOP TRY TTD TWD TZS UAH UGX USD UYU UZS VES VND VUV WST XAF XCD XCG XOF XPF YER ZAR \
     ZMW ZWG";
-/// The newest sides of two parties among which near matches are looked for, besides those that share a reference.
+/// How many of the newest sides between two parties are searched for near matches, in addition to the sides that share
+/// a reference.
 const NEAR_EXAMINED_MAX: usize = 1_000;
-/// Near matches that are shown for one side.
+/// The maximum number of near matches shown for one side.
 const NEAR_MAX: usize = 3;
 
-/// Tells the cash of a trade from its security. It is the currency; of two or none, the later symbol in the alphabet.
+/// Sorts a trade's legs into security and cash. The cash leg is the currency. If both or neither are currencies, it is
+/// the symbol that sorts last.
 pub(super) fn security_and_cash(mut legs: [Leg; 2]) -> [Leg; 2] {
     legs.sort_by_cached_key(|leg| (is_currency(&leg.asset), leg.asset.symbol, leg.asset.issuer, leg.payer));
     legs
@@ -34,36 +36,36 @@ pub(super) fn is_currency(asset: &ledger::AssetType) -> bool {
     asset.symbol.as_str().len() == 3 && CURRENCIES.contains(asset.symbol.as_str())
 }
 
-/// What is compared of a reference. It is short enough to stand in an offer.
+/// Hashes a normalised reference for matching. The hash is short enough to be included in an offer.
 pub(super) fn link_of(reference: &SettlementReference) -> u64 {
     let hash = blake3::hash(plain_text(reference.as_str()).as_bytes());
     hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes).unwrap_or_default()
 }
 
-/// Older sides are smaller.
+/// Identifies one side of a trade. Within a variant, older sides sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(super) enum SideId {
-    /// The number of a kept instruction.
+    /// The number of a queued instruction.
     Kept(u64),
     /// The position of a proposal on the ledger.
     Offer(u64),
 }
 
-/// What one firm says of a trade.
+/// One party's version of a trade, as used for matching.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Side {
     pub(super) is_buyer: bool,
     pub(super) security: Leg,
     pub(super) cash: Leg,
-    /// Zero for a seller.
+    /// The cash difference that a buyer accepts. Zero for a seller.
     pub(super) tolerance: Quantity,
     pub(super) date: Option<SettlementDate>,
-    /// The links of its own and of its common reference.
+    /// The hash of the party's own reference. The next field hashes the common reference.
     pub(super) own: u64,
     pub(super) common: Option<u64>,
 }
 
-/// In what two sides differ.
+/// A field in which two sides of a trade differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SideField {
     /// Both buy, or both sell.
@@ -75,11 +77,12 @@ pub(super) enum SideField {
     CommonReference,
 }
 
-/// Who says it, and to whom.
+/// The instructing party and its counterparty.
 type Pair = (Party, Party);
-/// What has to be equal.
+/// The fields that must match exactly: parties, direction, security, quantity and cash asset.
 type Bucket = (Pair, bool, AssetType, Quantity, AssetType);
-/// Sides with the same bucket and variant match the same others, unless they have different common references.
+/// A side's cash amount, tolerance, date and whether it has a common reference. Sides with the same bucket and variant
+/// match the same counterparts, unless their common references differ.
 type Variant = (Quantity, Quantity, Option<SettlementDate>, bool);
 
 impl Side {
@@ -100,7 +103,7 @@ impl Side {
         (self.cash.quantity, self.tolerance, self.date, self.common.is_some())
     }
 
-    /// The common reference first.
+    /// Returns the side's reference hashes, starting with the common reference.
     fn links(&self) -> impl Iterator<Item = u64> + use<> {
         self.common.into_iter().chain([self.own])
     }
@@ -141,9 +144,9 @@ const FIRST: SideId = SideId::Kept(0);
 const LAST: SideId = SideId::Offer(u64::MAX);
 
 impl UnmatchedSides {
-    /// Takes the side's match out, or else keeps the side.
+    /// Removes and returns the matching side, or inserts `side` if there is no match.
     pub(super) fn match_or_insert(&mut self, id: SideId, side: Side) -> Option<SideId> {
-        // two proposals are for their senders to settle
+        // Two offers never match each other here, because their senders must settle them.
         let newest = if matches!(id, SideId::Offer(_)) { SideId::Kept(u64::MAX) } else { LAST };
         let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
         let linked = self.linked(&side).find(is_match).map(|(other, _)| other);

@@ -1,10 +1,10 @@
-//! Netting: the task that settles together what cannot settle one by one.
+//! The netting task, which settles sets of instructions that have insufficient funds to settle individually.
 //!
 //! ```text
 //! a change in the queues ─► window ─► choice (off the runtime) ─► still as it was? ─► one attempt for each set
 //! ```
-//! The book is not locked while sets are chosen, and nothing is reserved. A set that has become stale is dropped, and gross settlement
-//! then waits for the next look, so that a busy day cannot keep netting from ever succeeding.
+//! The book is not locked while sets are chosen, and nothing is reserved. A set that has become stale is dropped. Gross
+//! settlement is then paused for the next netting run, so that a busy desk cannot starve netting.
 
 mod weights;
 mod choice;
@@ -33,17 +33,18 @@ use crate::settle::settler::{NettingFailure, Settler};
 
 use choice::NettingRules;
 
-/// A choice ends after this long, even if its work is not used up.
+/// The time limit for choosing sets, even if the work budget is not exhausted.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The pause before a look, in which related changes arrive.
+/// The delay before a netting run, which lets related changes accumulate.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
-/// How long gross settlement is held for funds that have not been read.
+/// How long gross settlement stays paused while balances are being read.
 const FUNDS_TIMEOUT: Duration = Duration::from_secs(1);
-/// A request's funds are taken to be complete after this long without an arrival: if the desk is idle, and if it is not.
+/// How long no funds must arrive before a request's funding counts as complete: first for an idle desk, then for a busy
+/// one.
 const FUNDING_QUIET: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
-/// How often the funds are checked meanwhile.
+/// The polling interval while netting waits for balances to be read.
 const FUNDS_PAUSE: Duration = Duration::from_millis(2);
-/// The pause after a look that has found nothing is this many times as long as the look.
+/// The pause after a netting run that found no set, as a multiple of the run's duration.
 const PAUSE_FACTOR: u32 = 3;
 /// Chooses and submits netting sets.
 #[derive(Debug)]
@@ -69,7 +70,8 @@ impl Netter {
             self.state.netting.is_looking.store(true, Ordering::Relaxed);
             let (is_held, sets) = self.choose_sets().await;
             let attempts: Vec<Option<Attempt>> = self.state.with_book(|book| {
-                // a hold that has begun meanwhile is for settlements that this look has not seen
+                // A pause of gross settlement that started during this run is for settlements that the run has not
+                // seen, so it stays.
                 if is_held {
                     if sets.is_empty() && book.queues.funded_at().is_some() {
                         book.queues.ignore_funding_until(Instant::now() + began.elapsed() * PAUSE_FACTOR);
@@ -87,7 +89,8 @@ impl Netter {
         }
     }
 
-    /// Gross settlement that is held ends a rest. After a failure it is released instead.
+    /// Waits until the next netting run is due. Paused gross settlement ends the wait early, except during the backoff
+    /// after a failure, when it is resumed instead.
     async fn until_netting_is_due(&self, rests_until: Instant) {
         let mut due = None;
         loop {
@@ -111,7 +114,7 @@ impl Netter {
         }
     }
 
-    /// Also returns whether gross settlement was held for it.
+    /// Chooses the sets to net. Also returns whether gross settlement was paused for this run.
     async fn choose_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
             while self.state.with_book(|book| book.queues.holds_gross() && !self.are_funds_known(book)) {
@@ -175,12 +178,13 @@ impl Netter {
         Box::pin(self.executor.conclude(attempt, result)).await;
     }
 
-    /// What each instruction of a failed set may be told. It lacks funds as before, unless it is the cause.
+    /// Returns the error that each instruction of a failed set may see. The instruction that caused the failure is
+    /// suspended, and the others return to waiting for funds.
     fn error_of_set(&self, set: &[NettingCandidate], NettingFailure { trade, error }: NettingFailure) -> EngineError {
         if error.is_unknown() {
             return outcome_unknown("the netting transaction has no outcome yet").into();
         }
-        // what has used a reference is found by the comparison with the journal
+        // A reference that is already used is detected by the comparison with the journal.
         let is_used = matches!(&error, EngineError::ReferenceTaken(_))
             || matches!(&error, EngineError::Rejected(it) if matches!(**it, Rejection::NoteRepeated { .. }));
         if let Some(cause) = trade.and_then(|place| set.get(place)).filter(|_| !is_used) {

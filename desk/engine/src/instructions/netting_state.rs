@@ -12,30 +12,30 @@ use super::queues::Queues;
 use crate::base::error::EngineError;
 use crate::settle::settler::NettingFailure;
 
-/// The pause after a failed attempt doubles from the first to the longest.
+/// The pause after the first failed attempt. It doubles with each further failure, up to `BACKOFF_MAX`.
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// The most trades of one set.
+/// The maximum number of trades in one netting set.
 pub(super) const TRADES_MAX: usize = Limits::V1.terms_max;
 
-/// What the task shares with the book and with its attempts.
+/// The state that the netting task shares with the book and with netting attempts.
 #[derive(Debug, Default)]
 pub(super) struct NettingState {
-    /// Notified while the queues have something for it.
+    /// Notified when the queues have work for the netting task.
     pub(super) wake: Notify,
-    /// Notified while gross settlement waits for it.
+    /// Notified when gross settlement is paused for netting.
     pub(super) held: Notify,
     backoff: Mutex<Option<Backoff>>,
     /// Whether sets are being chosen.
     pub(super) is_looking: AtomicBool,
 }
 
-/// What follows from the attempts that have failed since the last success.
+/// The backoff after consecutive failed netting attempts.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backoff {
     pause: Duration,
     pub(super) until: Instant,
-    /// Lowered if a transaction has broken a limit.
+    /// The maximum number of trades per set. Lowered after a transaction exceeds a ledger limit.
     pub(super) trades_max: usize,
 }
 
@@ -49,7 +49,7 @@ impl NettingState {
         }
     }
 
-    /// Whether it may be about to settle something.
+    /// Whether netting is running or has work, and so may be about to settle something.
     pub(super) fn is_pending(&self, queues: &Queues) -> bool {
         queues.may_net() || self.is_looking.load(Ordering::Relaxed)
     }

@@ -1,4 +1,5 @@
-//! What files need of kept instructions: what a line changes of one, and the approval of a whole file.
+//! Operations of trade files on queued instructions: the changes that a line requests, and the approval of a whole
+//! file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,10 +33,10 @@ use crate::model::request::{Amendment, KeptAction, KeptChange};
 use crate::model::sight::Sight;
 use crate::settle::gate::ReferenceGuard;
 
-/// Stored instructions that are read together.
+/// The number of instructions per read from the store.
 const PAGE_ENTRIES: usize = 1_000;
 
-/// What a line states. What it leaves out is as the instruction has it.
+/// The terms that a file line states. Omitted fields keep the instruction's current values.
 #[derive(Debug, Clone)]
 pub(crate) struct StatedTerms {
     pub(crate) legs: Vec<Leg>,
@@ -46,18 +47,20 @@ pub(crate) struct StatedTerms {
     pub(crate) priority: Option<u8>,
 }
 
-/// What a line wants of the instruction that has its reference.
+/// The changes that a file line requests for the queued instruction with the same reference.
 #[derive(Debug, Clone)]
 pub(crate) struct LineRequest {
     pub(crate) file: Option<u64>,
     pub(crate) cancels: bool,
     pub(crate) holds: bool,
-    /// Whether its hold or cancellation needs no further marker: an earlier pass of its file wrote one, or this is a dry run.
+    /// Whether the hold or cancellation needs no further marker, because an earlier phase of the file wrote one or this
+    /// is a dry run.
     pub(crate) is_stop_recorded: bool,
     pub(crate) amends: bool,
-    /// `None` if they do not count.
+    /// The line's terms, or `None` if they are to be ignored.
     pub(crate) terms: Option<StatedTerms>,
-    /// Those with which its file would keep it anew, if that has the amended row, too.
+    /// The terms with which the file would queue the instruction from scratch, if the file also has the row being
+    /// amended.
     pub(crate) as_new: Option<StatedTerms>,
 }
 
@@ -94,7 +97,8 @@ pub struct PartyAmount {
 }
 
 impl StatedTerms {
-    /// `None` if it is of another kind, or not of the instruction's party.
+    /// Overlays these terms on `details`. Returns `None` if they are for a different kind of instruction or a different
+    /// party.
     fn over(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
         let (own, other): (Vec<Leg>, Vec<Leg>) = self.legs.iter().partition(|leg| leg.payer == details.party());
         let is_alike =
@@ -111,7 +115,7 @@ impl StatedTerms {
         })
     }
 
-    /// Whether the instruction was first kept with them.
+    /// Whether the instruction was originally queued with these terms.
     fn were_first(&self, entry: &QueuedInstruction) -> bool {
         let (common_reference, date, last_day, tolerance) = (None, None, None, None);
         let blank = InstructionDetails {
@@ -138,7 +142,8 @@ pub(crate) struct FileChanges {
 }
 
 impl FileChanges {
-    /// The instruction that has each of these references. One that is cancelled or has expired counts until its reference is used.
+    /// Returns the number of the instruction with each reference. A cancelled or expired instruction counts until its
+    /// reference is used on the ledger.
     pub(crate) async fn numbers_in_force(
         &self,
         references: Vec<(Party, SettlementReference)>,
@@ -165,7 +170,7 @@ impl FileChanges {
         Ok(Some(self.state.entry(number).await?.details.legs()))
     }
 
-    /// The parties that have kept something under a reference, with its number.
+    /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
     pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
         let users = self.state.store.users_of(reference.clone()).await?;
         let numbers =
@@ -173,7 +178,7 @@ impl FileChanges {
         Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
     }
 
-    /// Whether a person has kept or changed an instruction under a party's reference at this time or later.
+    /// Whether a user has queued or changed the instruction with a party's reference at or after `time`.
     pub(crate) async fn was_instructed_since(
         &self,
         party: Party,
@@ -192,7 +197,7 @@ impl FileChanges {
             .any(|step| step.time >= time && step.by != super::entry::DESK))
     }
 
-    /// The changes that make an instruction what a line wants, in their order.
+    /// Returns the changes, in order, that bring an instruction into the state that a line requests.
     pub(crate) async fn changes_for(
         &self,
         caller: &dyn Caller,
@@ -205,7 +210,7 @@ impl FileChanges {
                 entry.state == KeptState::Expired || (entry.state == KeptState::Cancelled && wish.is_stop_recorded);
             return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
         }
-        // a hold that the desk has put after a restore is released in bulk, so it does not stand for this one
+        // A hold that the desk placed after a restore is released in bulk, so it cannot substitute for this hold.
         let is_held = wish.is_stop_recorded && entry.control().holds.contains_key(&caller.hold_level());
         let mut changes: Vec<_> =
             (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
@@ -234,7 +239,7 @@ impl FileChanges {
                 ));
             }
         }
-        // a file that has just brought the instruction may be a replay from before another desk's hold
+        // The file that has just queued the instruction may be a replay from before another desk's hold.
         let is_first_file = wish.file.is_some() && wish.file == entry.file;
         let is_held_by_file = !is_first_file && !entry.releasable(Actor::of(caller, HoldSource::File)).is_empty();
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
@@ -245,7 +250,8 @@ impl FileChanges {
         Ok(changes)
     }
 
-    /// It is the same for the same line, whatever the instruction is now.
+    /// Builds the amendment for a line. The same line always gives the same amendment, regardless of the instruction's
+    /// current state.
     async fn amendment_to(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
         let mut amounts = Vec::new();
         for leg in stated.legs() {
@@ -348,7 +354,7 @@ impl FileChanges {
         });
     }
 
-    /// See [`Reconciler::claim`].
+    /// Blocks immediate instructions with this reference while the guard is held. See [`Reconciler::claim`].
     pub(crate) async fn claim_reference(
         &self,
         party: Party,
@@ -357,7 +363,8 @@ impl FileChanges {
         self.reconciler.claim(vec![(party, reference.clone())]).await
     }
 
-    /// Cancels a reference that has no queued instruction here, at all desks. Returns when that is durable at this one.
+    /// Cancels, at all desks, a reference that has no queued instruction at this desk. Returns once the cancellation is
+    /// durable locally.
     pub(crate) async fn cancel_reference(
         &self,
         party: Party,
@@ -369,7 +376,7 @@ impl FileChanges {
         stored.await
     }
 
-    /// See [`Publisher::until_shared`].
+    /// Waits until the cancellations apply at all desks. See [`Publisher::until_published`].
     pub(crate) async fn until_cancelled_everywhere(&self, references: &[NoteId]) -> bool {
         self.publisher.until_shared(references).await
     }

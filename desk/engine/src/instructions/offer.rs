@@ -5,7 +5,7 @@ use ledger::{Allocation, Leg, LogTime, Origin, Party, Quantity, SettlementRefere
 use super::matching::{Side, link_of, security_and_cash};
 use crate::model::record::{OfferReference, SettlementRecord};
 
-/// An open proposal in which one side of a trade has locked its leg: the offer of a kept trade, or a plain proposal.
+/// An open proposal in which one side of a trade has locked its leg: the offer of a queued trade, or a plain proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Offer {
     pub(super) terms: Terms,
@@ -39,7 +39,7 @@ impl Offer {
         is_trade.then_some(Self { terms, locked, reference, side })
     }
 
-    /// What whoever accepts it pays.
+    /// Returns the leg that the accepting party pays.
     pub(super) const fn open_leg(&self) -> Leg {
         if self.side.is_buyer { self.side.security } else { self.side.cash }
     }

@@ -26,11 +26,12 @@ use crate::model::control::{Control, ControlChain, ControlReplica};
 use crate::settle::control_log::{ControlLog, MarkerContent};
 use crate::settle::gate::{Cancellation, SettlementGate};
 
-/// Instructions, and cancellations, in one round.
+/// The maximum number of instructions, and separately of cancellations, that one round publishes.
 const ROUND_MAX: usize = 1_024;
-/// Of those, so many are read together.
+/// The maximum number of concurrent marker reads.
 const READS_MAX: usize = 64;
-/// How long a response waits for the next round, and for all rounds. Then it says that the change is only local.
+/// How long a response waits for the next round, within a total of `SHARING_TIMEOUT`. After that, it reports the change
+/// as local only.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
 const SHARING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The longest pause after another desk has taken a marker's number.
@@ -40,7 +41,7 @@ const CONFLICT_PAUSE_MS: u64 = 100;
 pub(crate) const UNSHARED: &str =
     "Other desks cannot see this change until it is recorded on the ledger. This desk keeps retrying";
 
-/// A marker to append, with its party and its number.
+/// A marker to append: its party, its number in the chain, and its content.
 type NewMarker = (Party, u64, MarkerContent);
 
 /// Records local stops on the ledger.
@@ -81,7 +82,7 @@ impl Publisher {
                 .collect();
             if entries.is_empty() && cancellations.is_empty() {
                 tokio::select! {
-                    // neither loses anything when it is cancelled
+                    // Both branches are cancel-safe.
                     biased;
                     () = self.state.wake_publisher.notified() => {}
                     _changed = key_changes.changed() => {}
@@ -101,7 +102,7 @@ impl Publisher {
         }
     }
 
-    /// Waits until the stops of these references bind all desks. Returns false if they do not in time.
+    /// Waits until the holds and cancellations of these references apply at all desks. Returns `false` on timeout.
     pub(super) async fn until_shared(&self, references: &[NoteId]) -> bool {
         let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + SHARING_TIMEOUT);
         let is_unshared = || self.state.with_book(|book| book.is_unshared(references));

@@ -1,13 +1,14 @@
 //! Decides which of the settlements that wait only for funds is tried next.
 //!
-//! Each account has a queue, by priority and then by age. The first settlement in it that lacks funds is its *saver*. Later ones may
-//! pass with what the account held when the saver began to wait, but what arrives afterwards is saved. So small ones cannot starve a
-//! large one.
+//! Each account has a queue, ordered by priority and then by age. The first unfunded settlement in the queue is the
+//! *reservation holder*. Later settlements may overtake it with the funds that the account had when the holder started
+//! waiting, but funds that arrive afterwards are reserved. Small settlements therefore cannot starve a large one.
 //!
 //! A trade whose first leg is funded keeps exactly that amount *earmarked* while it waits for its second leg. Earmarks bind only later
 //! ranks, so they cannot deadlock.
 //!
-//! A settlement stands only in the queues that it has not been examined in, or lacks funds in. So planning costs what can move.
+//! A settlement stays only in the queues where it has not been examined yet, or has insufficient funds. The cost of
+//! planning therefore depends only on the settlements that can make progress.
 
 mod netting;
 
@@ -22,20 +23,23 @@ use super::funds::{Account, Amounts, Funds, Need};
 
 use netting::NettingSeeds;
 
-/// The smallest settlements that may pass a saver in one plan. More follow when they have ended.
+/// The maximum number of settlements, smallest first, that may overtake a reservation holder in one plan. More follow
+/// when those have finished.
 const PASSING_MAX: usize = 1_024;
 
-/// Earmarks in one account at most, because every check of its funds adds them up. The best ranks have them.
+/// The maximum number of earmarks per account, because every funds check sums them. The earliest ranks keep their
+/// earmarks.
 const EARMARKS_MAX: usize = 256;
 
-/// The priority, and the number of the older instruction. The smallest goes first.
+/// A settlement's position in the queues: its priority, then the number of its older instruction. The smallest rank
+/// goes first.
 pub(super) type Rank = (u8, u64);
 pub(super) const LAST_RANK: Rank = (u8::MAX, u64::MAX);
 
 #[derive(Debug)]
 struct Waiting {
     needs: Vec<Need>,
-    /// The tick of the funds when it came.
+    /// The value of [`Funds::tick`] when the settlement was enqueued.
     since: u64,
 }
 
@@ -43,7 +47,7 @@ struct Waiting {
 struct AccountQueue {
     by_rank: BTreeSet<Rank>,
     by_quantity: BTreeSet<(i128, Rank)>,
-    /// The saver, and what later settlements may still take.
+    /// The reservation holder, and the amount that later settlements may still use.
     saver: Option<(Rank, i128)>,
 }
 
@@ -53,31 +57,31 @@ pub(super) struct Queues {
     waiting: BTreeMap<Rank, Waiting>,
     queues: BTreeMap<Party, BTreeMap<AssetType, AccountQueue>>,
     earmarks: BTreeMap<Account, BTreeMap<Rank, i128>>,
-    /// The accounts in which something may have become possible.
+    /// The accounts in which a settlement may have become payable.
     changed: BTreeSet<Account>,
-    /// Those that wait, and whose funds have not been read since they came.
+    /// The waiting settlements whose funds have not been read since they were enqueued.
     unexamined: BTreeSet<Rank>,
-    /// Those that need no funds.
+    /// The settlements that need no funds.
     unfunded: BTreeSet<Rank>,
     has_new_funds: bool,
     seeds: NettingSeeds,
 }
 
-/// Why a settlement cannot have what it needs of an account.
+/// Explains why an account cannot cover a settlement's need.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shortfall {
     pub(super) need: Need,
     pub(super) free: i128,
-    /// The settlement for which enough is saved.
+    /// The earlier settlement that has reserved the funds, if they would otherwise suffice.
     pub(super) behind: Option<Rank>,
 }
 
 /// The result of planning.
 #[derive(Debug, Default)]
 pub(super) struct QueuePlan {
-    /// They have left the queues, and their needs are reserved.
+    /// The settlements to attempt. They have left the queues, and their funds are reserved.
     pub(super) due: Vec<(Rank, Vec<Need>)>,
-    /// They are now known to lack funds.
+    /// The settlements that were newly found to have insufficient funds.
     pub(super) lacking: Vec<Rank>,
 }
 
@@ -127,7 +131,7 @@ impl Queues {
         lacking.map(shortfall).collect()
     }
 
-    /// As [`Funds::end_read`].
+    /// Records the result of a balance read, as [`Funds::end_read`] does, and marks the party's queues as changed.
     pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, took: Duration) {
         let accounts = self.queues.get(&party).into_iter().flatten().map(|(asset, _)| (party, *asset));
         let before: Vec<_> = accounts.map(|account| (account, self.funds.free(&account))).collect();
@@ -144,7 +148,7 @@ impl Queues {
         !self.unfunded.is_empty() || if self.holds_gross() { self.seeds.has_news() } else { has_news }
     }
 
-    /// Takes out at most `room` settlements that can be paid, in the order of their ranks.
+    /// Dequeues at most `capacity` settlements that can be paid, in rank order.
     pub(super) fn plan(&mut self, room: usize) -> QueuePlan {
         let mut plan = QueuePlan::default();
         for rank in self.unfunded.iter().take(room).copied().collect::<Vec<_>>() {
@@ -153,7 +157,7 @@ impl Queues {
         if !self.seeds.begin_plan() {
             return plan;
         }
-        // each with whether it has come by passing the saver
+        // The flag in each entry says whether the settlement is overtaking the reservation holder.
         let first = |account: &Account| Some((*self.queue(account)?.by_rank.first()?, *account, false));
         let mut next: BTreeSet<(Rank, Account, bool)> = self.changed.iter().filter_map(first).collect();
         self.changed.clear();
@@ -201,7 +205,7 @@ impl Queues {
         self.queues.get_mut(party)?.get_mut(asset)
     }
 
-    /// What a settlement of this rank may take from an account.
+    /// Returns the funds in an account that a settlement of this rank may use.
     pub(super) fn usable(&self, account: &Account, rank: Rank) -> i128 {
         let free = self.unmarked(account, rank);
         let is_ahead = |queue: &&AccountQueue| queue.by_rank.first().is_some_and(|first| *first < rank);
@@ -221,7 +225,7 @@ impl Queues {
         self.earmarks.get(account)?.keys().next().copied()
     }
 
-    /// Keeps the funds for which a settlement has waited at the front of a queue.
+    /// Earmarks the funds for which a settlement has waited at the front of a queue.
     fn earmark(&mut self, rank: Rank, need: &Need) {
         let is_first = self.queue(&need.account).is_some_and(|queue| queue.by_rank.first() == Some(&rank));
         if is_first && self.is_lacking(rank) && !is_planted(Flaw::FundedLegNotReserved) {
@@ -266,7 +270,8 @@ impl Queues {
         queue
     }
 
-    /// The first in a queue becomes its saver, once the funds have been read for it. What was saved before stays so.
+    /// Puts a settlement in an account's queue. The first in the queue becomes the reservation holder once its funds
+    /// have been read. Funds that were already reserved stay reserved.
     fn wait_in(&mut self, rank: Rank, need: &Need) {
         let is_read = self.waiting.get(&rank).is_some_and(|it| self.funds.is_newer(&need.account.0, it.since));
         let free = self.unmarked(&need.account, rank);

@@ -1,4 +1,4 @@
-//! Applies what the journal and the ledger know to the book.
+//! Reconciles the book of queued instructions with the journal and the ledger.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,12 +31,12 @@ use crate::settle::recovery::references_of;
 
 mod start;
 
-/// How long an immediate instruction with the same reference is waited for.
+/// How long to wait for an in-flight immediate instruction with the same reference.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Events that are read together.
+/// The number of events per read from the journal.
 const PAGE_EVENTS: usize = 1_024;
 
-/// How often a file looks whether its instructions have come to rest.
+/// How often a file checks whether its instructions have stopped making progress.
 const REST_PAUSE: Duration = Duration::from_millis(25);
 
 /// Brings the book up to date with the journal and the ledger.
@@ -56,7 +56,7 @@ pub(super) struct Reconciler {
     pub(super) doubt: Option<RestoreKind>,
     /// The position after which the journal's events are new to the book; `None` while it does not follow them.
     pub(super) events_read: tokio::sync::Mutex<Option<Option<u64>>>,
-    /// The adoptions of the journal that the book has seen.
+    /// The journal's count of proposal imports when the book last reread the open offers.
     pub(super) adoptions_read: AtomicU64,
     /// The level of each token, which format 1 did not store with its holds.
     pub(super) token_levels: OnceLock<BTreeMap<String, HoldLevel>>,
@@ -73,7 +73,7 @@ impl Reconciler {
         loop {
             *read = Some(after);
             let page = self.journal.events_in(after.map_or(0, |last| last + 1)..u64::MAX, PAGE_EVENTS).await?;
-            // first, so that a settlement after a release is not taken for an exception
+            // Read the markers first, so that a settlement after a release is not mistaken for an exception.
             Box::pin(self.read_markers(&page)).await?;
             self.state
                 .with_book(|book| page.iter().filter(|it| !is_marker(&it.legs)).for_each(|record| book.apply(record)));
@@ -108,7 +108,7 @@ impl Reconciler {
         Ok(chains)
     }
 
-    /// Gives the book the markers of these instructions.
+    /// Reads the markers of these instructions, and merges them into the book.
     pub(super) async fn read_controls(&self, entries: &[QueuedInstruction]) -> Result<(), Problem> {
         for entry in entries {
             let chains = self.chains_of(entry).await?;
@@ -119,7 +119,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Keeps immediate instructions off these references, once the earlier ones have an outcome that the journal knows.
+    /// Blocks immediate instructions from using these references, after waiting until the journal has the outcome of
+    /// any that are in flight.
     pub(super) async fn claim(&self, references: Vec<(Party, SettlementReference)>) -> Result<ReferenceGuard, Problem> {
         let notes: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
         let claim = async {
@@ -134,7 +135,8 @@ impl Reconciler {
         timeout(CLAIM_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(why))
     }
 
-    /// Offers that were made or have ended in a gap are no new events. Nor is anything that happened while a party was blocked.
+    /// Rereads offers and markers after a journal gap or a key change. Changes during a gap, or while a party was
+    /// blocked, do not arrive as new events.
     pub(super) async fn read_after_gap(&self, have_keys_changed: bool) -> Result<(), Problem> {
         let adoptions = self.journal.adoptions();
         self.read_offers().await?;
@@ -167,7 +169,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Gives the book what the journal has of these instructions. Returns whether a reference of theirs is used.
+    /// Applies the journal's records of these instructions to the book. Returns whether any of their references is
+    /// used.
     pub(super) async fn compare(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
         let mut found = Vec::new();
         for entry in entries {
@@ -187,8 +190,8 @@ impl Reconciler {
         Ok(found.iter().any(|(_, (used, _))| used.is_some()))
     }
 
-    /// Sends the transactions with these references again until each has an outcome, and waits for the journal to have it. Returns
-    /// whether the ledger has forgotten one.
+    /// Resubmits the outbox transactions with these references until each has an outcome, and waits for the journal to
+    /// catch up. Returns whether the ledger has pruned any outcome.
     pub(super) async fn resolve_sent(&self, own: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
         let outbox = self.outbox.clone();
         let is_own = |sent: &&SignedTransaction| {
@@ -217,13 +220,13 @@ impl Reconciler {
         self.read_events().await.map(|()| is_forgotten)
     }
 
-    /// What is open or has settled under a reference, as far as the journal knows.
+    /// Returns the journal's open or settled settlement with this reference, if any.
     pub(super) async fn use_of(
         &self,
         (party, reference): &(Party, SettlementReference),
     ) -> Result<Option<SettlementRecord>, Problem> {
         let record = match self.journal.of_reference(*party, reference).await {
-            // its instruction has said so, and a person has ended it
+            // The instruction already reported the pruned outcome, and an operator has ended it.
             Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => None,
             record => record?,
         };
@@ -252,14 +255,14 @@ impl Reconciler {
         }
     }
 
-    /// What the journal has of an instruction: the settlement that has used one of its references, and its last offer.
+    /// Returns the settlement that has used one of the instruction's references, and the instruction's last offer.
     pub(super) async fn on_record(
         &self,
         entry: &QueuedInstruction,
     ) -> Result<(Option<SettlementRecord>, Option<SettlementRecord>), Problem> {
         let mut offered = if entry.makes_offers() { self.journal.of_terms(entry.terms().id()).await? } else { None };
         let mut used = self.lookup.recall_all(&entry.references()).await?.into_iter().flatten().next();
-        // it may have other terms, from another desk or from after a backup
+        // The offer may have different terms, if it was made by another desk or after a backup.
         offered = used
             .take_if(|record| entry.is_offered_by(record))
             .filter(|record| is_locked_by(record, &entry.party()))
@@ -270,12 +273,14 @@ impl Reconciler {
         Ok((used, offered))
     }
 
-    /// Whether an offer of it may have settled without the journal's knowledge. That uses none of its references on the ledger.
+    /// Whether an offer for the instruction may have settled during a journal gap. Such a settlement uses none of the
+    /// instruction's references on the ledger.
     pub(super) fn may_have_missed(&self, entry: &QueuedInstruction) -> bool {
         entry.makes_offers() && self.lookup.has_gaps(&entry.party())
     }
 
-    /// Asks for one offer after another. A private ledger tells nobody about pruned terms, but remembers each reference with its end.
+    /// Finds a settled offer by looking up each offer reference in sequence. A private ledger does not report pruned
+    /// terms, but retains each reference with its final event.
     async fn accepted_offer(&self, entry: &QueuedInstruction) -> Result<Option<SettlementRecord>, Problem> {
         let mut offer = entry.offer_before_first();
         loop {
@@ -286,7 +291,7 @@ impl Reconciler {
         }
     }
 
-    /// Gives the book the offers that are open. Returns the position after which events are new to it.
+    /// Applies the open offers to the book. Returns the position after which events are new to the book.
     async fn read_offers(&self) -> Result<Option<u64>, Problem> {
         let position = self.journal.last_position().await?;
         let open = self.journal.open_proposals().await?;

@@ -22,13 +22,13 @@ use crate::settle::settings::amount_from_zero;
 use crate::settle::settler::Settler;
 use crate::settle::swap::swap_signers;
 
-/// Unless it says otherwise, an instruction is tried for so many days after its date.
+/// The number of days after its settlement date for which an instruction is retried by default.
 const DAYS_TRIED: u32 = 30;
-/// How far a date may be ahead, in days. A later one is mistyped.
+/// How many days ahead a date may be. A later date is assumed to be a typing error.
 const DAYS_AHEAD_MAX: u32 = 3_660;
 pub(super) const USUAL_PRIORITY: u8 = 5;
 
-/// Parses requests.
+/// Parses and validates requests to queue or amend an instruction.
 #[derive(Debug)]
 pub(super) struct RequestParser {
     pub(super) gate: Arc<SettlementGate>,
@@ -39,7 +39,7 @@ pub(super) struct RequestParser {
 }
 
 impl RequestParser {
-    /// Reads an instruction, and checks that the caller may act for its parties. A trial records nothing.
+    /// Parses an instruction, and checks that the caller may act for its parties. A dry run records nothing.
     pub(super) async fn read_request(
         &self,
         caller: &dyn Caller,
@@ -203,7 +203,8 @@ impl RequestParser {
         fault.map_or(Ok(()), |(_, field, why)| Err(Problem::bad_request(field, why)))
     }
 
-    /// Counts an instruction towards the daily totals, unless this is a trial. It needs an approval if one is then above its threshold.
+    /// Counts an instruction towards the daily totals, except in a dry run. The instruction needs an approval if a
+    /// total then exceeds its threshold.
     pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_trial: bool) {
         let rules = self.gate.rules();
         for delivery in entry.deliveries().collect::<Vec<_>>() {
@@ -217,7 +218,7 @@ impl RequestParser {
         }
     }
 
-    /// Derives what follows from an entry's new details, and checks that the caller may ask for them today.
+    /// Computes the fields that depend on an entry's new details, and checks the dates and the caller's permissions.
     pub(super) fn complete(
         &self,
         caller: &dyn Caller,

@@ -1,4 +1,4 @@
-//! The task that moves the book on: it reads events and funds, and begins what is due.
+//! The scheduler task, which reads events and balances into the book and starts the attempts that are due.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,13 +18,15 @@ use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
 
-/// How often events are read while the ledger moves.
+/// How often events are read while the ledger is producing batches.
 const BUSY_PAUSE: Duration = Duration::from_millis(25);
-/// How often the calendar is looked at, and all funds are read if the ledger has moved: a transfer without a reference is no event.
+/// How often dates are checked, and all balances are reread if the ledger has advanced. The reread is needed because a
+/// transfer without a reference produces no event.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// A sweep takes at least this long for each party.
+/// The minimum interval between sweeps, per tracked party.
 const SWEEP_PER_PARTY: Duration = Duration::from_millis(20);
-/// Events are read for so long after the last instruction has ended, because to begin again costs all open proposals.
+/// How long events are still read after the last instruction has ended, because restarting requires rereading all open
+/// proposals.
 const LINGER: Duration = Duration::from_secs(60);
 
 /// Starts the attempts that are due.
@@ -100,7 +102,7 @@ impl Scheduler {
                 sleep(BUSY_PAUSE).await;
             };
             tokio::select! {
-                // neither loses anything when it is cancelled
+                // Both branches are cancel-safe.
                 biased;
                 () = self.state.wake.notified() => {}
                 () = ledger_moves => {}
@@ -116,7 +118,7 @@ impl Scheduler {
     async fn read_funds(self: Arc<Self>, party: Party) {
         let began = Instant::now();
         let read = self.holdings.sums(&party).await.ok().map(|held| {
-            // more than fits pays any instruction
+            // A balance that overflows `i128` covers any instruction.
             let free = |free: client::Total| free.to_string().parse().unwrap_or(i128::MAX).max(0);
             held.into_iter().map(|(asset, held)| (asset, free(held.free))).collect::<Amounts>()
         });

@@ -1,4 +1,4 @@
-//! Finds kept instructions, and adds up the day.
+//! Searches queued instructions, and computes the day's totals.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::model::request::KeptName;
 use crate::model::sight::Sight;
 use crate::settle::control_log::ControlLog;
 
-/// Stored instructions that one page looks at. Then it ends, even if it is empty.
+/// The maximum number of stored instructions scanned for one page. The scan then stops even if it found nothing.
 const EXAMINED_MAX: usize = 10_000;
 const USUAL_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
@@ -73,7 +73,7 @@ pub struct KeptSearch {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptInstructions)]
 pub struct KeptPage {
-    /// Newest first.
+    /// The matching instructions, newest first.
     pub instructions: Vec<KeptView>,
     /// The `before` value for the next page, if there is one. An empty page is not necessarily the last.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,7 +107,7 @@ pub struct StateSum {
     pub amounts: Vec<String>,
 }
 
-/// A search in the ledger's terms.
+/// A parsed search, with names resolved to ledger parties and assets.
 struct InstructionFilter<'a> {
     sight: &'a Sight,
     party: Option<Party>,
@@ -120,7 +120,7 @@ struct InstructionFilter<'a> {
     exception: Option<bool>,
 }
 
-/// Answers reads.
+/// Serves read requests for queued instructions.
 #[derive(Debug)]
 pub(super) struct Queries {
     pub(super) calendar: Arc<Calendar>,
@@ -177,7 +177,7 @@ impl Queries {
     }
 
     pub(super) async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
-        // if the ledger is unreachable, its last known date counts
+        // If the ledger is unreachable, its last known date is used.
         drop(self.calendar.refresh().await);
         let (date, (by_state, netted)) =
             self.state.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
@@ -213,7 +213,8 @@ impl Queries {
         Ok(self.views(sight, vec![number]).await?.pop().expect("each number has a view"))
     }
 
-    /// The views that acknowledge a request. Each stop in them binds all desks, or else says that it does not.
+    /// Builds the views that acknowledge a request. Each stop in them either applies at all desks, or is marked as
+    /// local only.
     pub(super) async fn acknowledge(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
         let views = self.views(sight, numbers.clone()).await?;
         let bound: Vec<NoteId> = views.iter().flat_map(|view| &view.bound).copied().collect();
@@ -223,13 +224,14 @@ impl Queries {
         let is_shared = Box::pin(self.publisher.until_shared(&bound)).await;
         let views = self.views(sight, numbers).await?;
         if !is_shared {
-            // some may have been published at the last moment
+            // Some stops may have been published just before the timeout.
             self.controls.until_leases_expire().await;
         }
         Ok(views)
     }
 
-    /// Shows nothing that a crash could undo.
+    /// Builds the views of these instructions. Syncs the store first, so that no view shows state that a crash could
+    /// undo.
     pub(super) async fn views(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
         let open: Vec<_> =
             self.state.with_book(|book| numbers.iter().map(|number| InstructionSnapshot::of(book, *number)).collect());
@@ -286,7 +288,7 @@ impl Queries {
             && filter.text.as_ref().is_none_or(|text| references.any(|it| text.is_in(it.as_str())))
     }
 
-    /// Those that have the amount, by the decimals of their assets.
+    /// Keeps only the instructions that match the amount exactly, given each asset's decimals.
     async fn with_amount(&self, numbers: Vec<u64>, amount: &SoughtAmount) -> Result<Vec<u64>, Problem> {
         let mut found = Vec::new();
         for number in numbers {

@@ -12,7 +12,7 @@ use crate::settle::settings::DayRules;
 
 const FILE: &str = "settings.copy";
 
-/// One line: the encoded settings and their hash, in hexadecimal.
+/// The file with the copy of the settings. Its single line holds the encoded settings and their hash, in hexadecimal.
 #[derive(Debug, Clone)]
 pub(super) struct SettingsCopy {
     disk: Arc<dyn DeskDisk>,
@@ -24,7 +24,7 @@ impl SettingsCopy {
         Self { disk: Arc::clone(disk), path: directory.join(FILE) }
     }
 
-    /// Blocks on the disk.
+    /// Writes the encoded settings to the copy. Blocks on disk I/O.
     pub(super) fn write(&self, settings: &[u8]) -> io::Result<()> {
         if is_planted(Flaw::SettingsNotMirrored) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The one owner of the book and of its store.
+//! Shared access to the in-memory book of open instructions and its durable store.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::store::InstructionStore;
 use crate::base::error::disk_failed;
 use crate::history::calendar::Calendar;
 
-/// How long an answer waits for an instruction that is settling.
+/// How long a response waits for an instruction that is settling.
 pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a node or the journal has failed.
@@ -33,7 +33,7 @@ pub(super) struct BookStore {
 }
 
 impl BookStore {
-    /// Reads or changes the book, and hands what has changed to the store.
+    /// Runs `work` on the locked book, and passes the changed entries to the store.
     pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
         let (mut book, now) = (self.book.lock().unwrap_or_else(PoisonError::into_inner), self.calendar.timestamp());
         let today = self.calendar.today();
@@ -70,7 +70,7 @@ impl BookStore {
         }
     }
 
-    /// Waits for some seconds at most until these instructions are no longer settling.
+    /// Waits, with a timeout, until these instructions are no longer settling.
     pub(super) async fn until_examined(&self, numbers: Vec<u64>) {
         let examined = async {
             for number in numbers {

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::model::request::Amendment;
 
-/// Who did what when.
+/// One entry in an instruction's history: the time, the actor and the event.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct HistoryStep {
     pub(super) time: LogTime,
@@ -19,7 +19,7 @@ pub(super) struct HistoryStep {
 /// What happened in a step. Every event that the engine acts on has a variant of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum HistoryEvent {
-    /// After a crash, this tells that a settlement was netted.
+    /// The instruction was chosen for netting. After a crash, this step shows that its settlement was netted.
     ChosenForNetting,
     /// The amended fields as JSON, by which a replayed file is recognised.
     Amended(String),

@@ -1,4 +1,5 @@
-//! Keeps instructions and settings in an SQLite database. Writes are committed together, and every later call sees them.
+//! Stores instructions and settings in an SQLite database. Writes are committed in groups, and every later call sees
+//! them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use crate::base::sqlite::{Database, Schema, in_transaction, integer};
 use crate::settle::gate::Cancellation;
 use crate::settle::settings::DayRules;
 
-/// Its name in the data directory.
+/// The instruction database's file name in the data directory.
 pub(crate) const FILE: &str = "instructions.sqlite";
 const SCHEMA: Schema = Schema {
     name: "instructions",
@@ -57,16 +58,16 @@ const TABLES_2: &str = "
 ";
 const ADD_CANCELLATION: &str = "INSERT OR IGNORE INTO cancellations VALUES (?, ?, ?, 1)";
 
-/// Why the store may differ from what has happened.
+/// The kind of restore after which the store may disagree with the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestoreKind {
-    /// It lacks the changes since a backup.
+    /// The store was restored from a backup, and is missing later changes.
     Backup,
-    /// The ledger may lack its settlements.
+    /// The journal is new, so the ledger may be missing settlements that the store records.
     NewJournal,
 }
 
-/// What a desk reads when it starts.
+/// The state that a desk reads from the instruction store at startup.
 #[derive(Debug)]
 pub(super) struct StoredDay {
     pub(super) rules: DayRules,
@@ -90,7 +91,7 @@ pub(super) struct InstructionStore {
     path: PathBuf,
     settings_copy: SettingsCopy,
     unwritten: Arc<Mutex<BTreeMap<u64, QueuedInstruction>>>,
-    /// Why a write has failed. From then on, the store answers nothing.
+    /// The error of a failed write. Once set, every call to the store fails.
     failure: watch::Sender<Option<String>>,
 }
 
@@ -131,7 +132,7 @@ impl InstructionStore {
         ))
     }
 
-    /// Writes these entries atomically, some time later.
+    /// Schedules an atomic write of these entries, without waiting for it.
     pub(super) fn write(&self, entries: Vec<QueuedInstruction>) {
         let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
         let needs_job = unwritten.is_empty() && !entries.is_empty();
@@ -162,14 +163,15 @@ impl InstructionStore {
         DeskFault::file(&self.path, format!("{why}. Check that its disk works and has free space, and start again"))
     }
 
-    /// Begins at once.
+    /// Stores the settings and their copy. The write starts immediately, even if the future is not polled.
     pub(super) fn set_settings(&self, settings: Vec<u8>) -> impl Future<Output = Result<(), Problem>> {
         let copy = self.settings_copy.clone();
         let written = self.run(move |connection| write_settings(connection, &settings).map(|()| copy.write(&settings)));
         async { written.await?.map_err(|fault| disk_failed("copy of the settings", fault)) }
     }
 
-    /// Cancels a reference that has no queued instruction. Begins at once.
+    /// Stores the cancellation of a reference that has no queued instruction. The write starts even if the future is
+    /// not polled.
     pub(super) fn add_cancellation(
         &self,
         party: Party,
@@ -220,7 +222,7 @@ impl InstructionStore {
         Ok(self.states_of(references).await?.into_iter().map(|found| found.map(|(number, _)| number)).collect())
     }
 
-    /// The same, each with whether it is cancelled or has expired.
+    /// Returns, for each reference, the number of its instruction and whether that is cancelled or expired.
     pub(super) async fn states_of(
         &self,
         references: Vec<(Party, SettlementReference)>,
@@ -239,7 +241,7 @@ impl InstructionStore {
         .await
     }
 
-    /// The parties that have kept something under a reference, with its number.
+    /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
     pub(super) async fn users_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare_cached("SELECT number, party FROM given WHERE reference = ?")?;

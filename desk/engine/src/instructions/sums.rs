@@ -1,4 +1,4 @@
-//! The sums of a day, kept up as instructions change.
+//! The day's instruction totals, updated incrementally as instructions change.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
 use super::funds::Amounts;
 use crate::model::sight::Sight;
 
-/// A number of instructions, and what their parties deliver.
+/// A count of instructions, and the total amounts that their parties deliver.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sum {
     pub(super) count: i64,
-    /// The trades among them that have found their other side.
+    /// How many of the instructions are matched trades.
     pub(super) matched: i64,
     pub(super) amounts: Amounts,
 }
@@ -29,10 +29,10 @@ impl Sum {
     }
 }
 
-/// What one instruction adds.
+/// One instruction's contribution to the totals.
 #[derive(Debug, Clone)]
 pub(super) struct Summand {
-    /// Its party, and the other one of a swap.
+    /// The instruction's party and, for a swap, the counterparty.
     parties: Vec<Party>,
     pub(super) state: KeptState,
     is_netted: bool,
@@ -54,7 +54,7 @@ impl Summand {
     }
 }
 
-/// By the parties that see them, their state, and whether they were netted.
+/// Instruction totals, keyed by the parties that may see them, the state, and whether they were netted.
 #[derive(Debug, Default)]
 pub(super) struct Sums(BTreeMap<(Vec<Party>, KeptState, bool), Sum>);
 
@@ -68,12 +68,12 @@ impl Sums {
         self.add(&Summand::of(entry, entry.state), 1);
     }
 
-    /// Begins a new day.
+    /// Removes the totals of ended instructions, at the start of a new day.
     pub(super) fn forget_ended(&mut self) {
         self.0.retain(|(_, state, _), sum| !state.is_final() && sum.count > 0);
     }
 
-    /// The sums by state, and that of the netted instructions.
+    /// Returns the totals that the caller may see: by state, and for netted instructions.
     pub(super) fn seen_by(&self, sight: &Sight) -> (BTreeMap<KeptState, Sum>, Sum) {
         let (mut by_state, mut netted) = (BTreeMap::<_, Sum>::new(), Sum::default());
         for ((parties, state, is_netted), sum) in &self.0 {

@@ -1,4 +1,4 @@
-//! Kept instructions as callers see them: with names, decimals and reasons.
+//! Queued instructions as callers see them, with names, decimals and the reasons for their states.
 
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ pub struct KeptView {
     pub file: Option<u64>,
     #[serde(skip)]
     pub(super) number: u64,
-    /// The references that its stop or amendment binds at other desks.
+    /// The references to which the instruction's stop or amendment applies at other desks.
     #[serde(skip)]
     pub(super) bound: Vec<NoteId>,
 }
@@ -156,17 +156,18 @@ pub struct KeptPreview {
     pub repeats: bool,
 }
 
-/// All that the book knows of an instruction at one moment.
+/// A copy of an instruction's state in the book at one point in time.
 #[derive(Debug)]
 pub(super) struct InstructionSnapshot {
     pub(super) entry: QueuedInstruction,
     state: KeptState,
     failure: Option<String>,
-    /// The party whose keys it waits for, if nothing else stops it.
+    /// The party whose keys the instruction is waiting for, if nothing else blocks it.
     blocked: Option<Party>,
-    /// The date of its match.
+    /// The settlement date of the instruction, or else of its matched side.
     partner_date: Option<SettlementDate>,
-    /// Each with the reference of the payer's instruction that it waits behind.
+    /// The instruction's shortfalls, each with the reference of the payer's earlier instruction that has reserved the
+    /// funds, if any.
     shortfalls: Vec<(Shortfall, Option<String>)>,
     near: Vec<(String, Side, Vec<SideField>)>,
 }
@@ -184,7 +185,7 @@ impl InstructionSnapshot {
         }
     }
 
-    /// `None` if it has ended.
+    /// Takes a snapshot of an open instruction. Returns `None` if the instruction has ended.
     pub(super) fn of(book: &Book, number: u64) -> Option<Self> {
         let open = book.entries.get(&number)?;
         let members = |number| book.members(number).into_iter().filter_map(|it| Some(&book.entries.get(&it)?.entry));
@@ -385,7 +386,7 @@ impl Renderer {
         })
     }
 
-    /// An instruction that has ended unsettled has not used up its references. Says what else has.
+    /// Describes any other settlement that has used the references of an instruction that ended without settling.
     async fn other_use(&self, sight: &Sight, entry: &QueuedInstruction) -> Result<String, Problem> {
         if let Some(exception) = &entry.controls.exception {
             return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
@@ -436,7 +437,7 @@ impl Renderer {
         Ok(near)
     }
 
-    /// Its name and value.
+    /// Returns the name and display value of one field of a side.
     async fn field_of(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
         Ok(match field {
             SideField::Direction => ("direction", if side.is_buyer { "buys" } else { "sells" }.to_owned()),
@@ -444,7 +445,7 @@ impl Renderer {
             SideField::Quantity => ("quantity", self.amount(&side.security).await?),
             SideField::Cash => ("cash", self.amount(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
-            // only its link is known
+            // Only the hash of the common reference is known.
             SideField::CommonReference => ("common_reference", "another one".to_owned()),
         })
     }

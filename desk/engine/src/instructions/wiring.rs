@@ -43,7 +43,8 @@ use crate::settle::proposals::Proposals;
 use crate::settle::settings::DayRules;
 use crate::settle::settler::Settler;
 
-/// The file of a desk's kept instructions. It is opened before the journal, which it has to doubt if that is new.
+/// The opened database of queued instructions. It is opened before the journal, so that it can record first that the
+/// journal is new.
 #[derive(Debug)]
 pub(crate) struct InstructionFile {
     store: InstructionStore,
@@ -62,7 +63,7 @@ impl InstructionFile {
     }
 }
 
-/// The parts of the engine that a day uses.
+/// The engine components that the instruction service uses.
 #[derive(Debug)]
 pub(crate) struct DayDependencies {
     pub(crate) client: Client,

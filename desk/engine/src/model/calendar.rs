@@ -16,18 +16,18 @@ const DAY_MS: u64 = 86_400_000;
 /// The number that chrono gives to 1 January 1970.
 const EPOCH_DAY: i32 = 719_163;
 
-/// A day of the calendar, counted from 1970.
+/// A calendar date, stored as days since 1 January 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct SettlementDate(u32);
 
 impl SettlementDate {
-    /// So many days later.
+    /// Returns the date `days` days later.
     #[must_use]
     pub const fn plus(self, days: u32) -> Self {
         Self(self.0.saturating_add(days))
     }
 
-    /// From 0 for Monday to 6 for Sunday.
+    /// Returns the day of the week, from 0 for Monday to 6 for Sunday.
     const fn weekday(self) -> u32 {
         (self.0 % 7 + Weekday::Thu.num_days_from_monday()) % 7
     }
@@ -59,11 +59,11 @@ static ZONES: LazyLock<Vec<(String, OnceLock<Option<TimeZone>>)>> =
     LazyLock::new(|| jiff::tz::db().available().map(|name| (name.to_string(), OnceLock::new())).collect());
 static UTC: TimeZone = TimeZone::UTC;
 
-/// When a desk's days begin, and on which of them it settles queued instructions.
+/// A desk's time zone, and the days on which it settles queued instructions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct BusinessDays {
     pub(crate) zone: DeskTimeZone,
-    /// From 0 for Monday. Never all seven.
+    /// The weekdays on which the desk is closed, counting from 0 for Monday. Never all seven.
     pub(crate) closed_weekdays: BTreeSet<u32>,
     pub(crate) holidays: BTreeSet<SettlementDate>,
 }
@@ -94,7 +94,7 @@ impl DeskTimeZone {
         SettlementDate::of(self.local(time).date())
     }
 
-    /// The first moment of a date. Where clocks change at midnight, that is not 00:00.
+    /// Returns the first instant of a date. If clocks change at midnight, that may not be 00:00.
     pub fn start_of(self, date: SettlementDate) -> LogTime {
         let midnight = u64::from(date.0) * DAY_MS;
         let (mut early, mut late) = (midnight.saturating_sub(DAY_MS), midnight + DAY_MS);
@@ -108,7 +108,7 @@ impl DeskTimeZone {
         LogTime::from_unix_millis(early)
     }
 
-    /// A time as the clocks of the zone show it, such as `2027-03-31 14:05:09`.
+    /// Formats a time as local time in this zone, such as `2027-03-31 14:05:09`.
     pub fn clock_text(self, time: LogTime) -> String {
         let local = self.local(time);
         format!("{} {:02}:{:02}:{:02}", local.date(), local.hour(), local.minute(), local.second())
@@ -120,7 +120,8 @@ impl DeskTimeZone {
         format!("{:.3}", instant.display_with_offset(self.0.to_offset(instant))).replace("+00:00", "Z")
     }
 
-    /// The moment at which the clocks of the zone show what those of UTC show at `shown`; `None` if they never do, or do twice.
+    /// Converts a local time in this zone, encoded as if it were UTC, to an instant. Returns `None` if a clock change
+    /// skips or repeats that local time.
     pub fn when_clocks_show(self, shown: LogTime) -> Option<LogTime> {
         let clock = UTC.to_datetime(timestamp(shown)?);
         let moment = self.0.to_ambiguous_timestamp(clock).unambiguous().ok()?.as_millisecond();
@@ -186,7 +187,7 @@ mod tests {
             ("Asia/Kathmandu", "2027-01-01", "2026-12-31T18:15:00.000Z"),
             // Paraguay has stayed at -03:00 since 2024
             ("America/Asuncion", "2027-07-01", "2027-07-01T03:00:00.000Z"),
-            // its clocks went from 00:00 to 01:00
+            // On this date, São Paulo's clocks jumped from 00:00 to 01:00.
             ("America/Sao_Paulo", "2017-10-15", "2017-10-15T03:00:00.000Z"),
         ] {
             let (zone, date): (DeskTimeZone, _) = (zone.parse().unwrap(), date.parse().unwrap());

@@ -1,4 +1,4 @@
-//! Who gives instructions: what it is permitted, and how its instructions are recorded.
+//! The sender of instructions: its permissions, and how its instructions are recorded for auditing.
 
 use std::fmt::Debug;
 
@@ -11,22 +11,22 @@ use crate::model::instruction::Instruction;
 use crate::model::request::KeptRequest;
 use crate::model::sight::Sight;
 
-/// The sender of instructions. A problem that it returns is the answer to the instruction, which then has no effect.
+/// The sender of instructions. If a method returns an error, the instruction fails with that error and has no effect.
 #[expect(clippy::missing_errors_doc, reason = "each check says what it refuses")]
 pub trait Caller: Send + Sync + Debug + 'static {
-    /// Records an instruction before it is carried out. `index` is its place in the request, or its line in the file.
+    /// Records an instruction before it is executed. `index` is its index in the request, or its line in the file.
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
 
-    /// Records that an instruction is about to be kept or changed.
+    /// Records that an instruction is about to be queued or changed.
     fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem>;
 
-    /// Records that an instruction was not kept, or may not have been.
+    /// Records that an instruction was not queued, or may not have been.
     fn record_refusal(&self, request: &KeptRequest, error: &EngineError);
 
-    /// Its name in the history of a kept instruction. An approval needs another name than the author's.
+    /// Returns the caller's name for instruction histories. An approver's name must differ from the author's.
     fn name(&self) -> &str;
 
-    /// The owner of its holds.
+    /// Returns the level at which the caller places and releases holds.
     fn hold_level(&self) -> HoldLevel;
 
     /// Refuses a caller that has lost its rights since its request began.
@@ -35,7 +35,7 @@ pub trait Caller: Send + Sync + Debug + 'static {
     /// Refuses a party that the caller may not act for.
     fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
 
-    /// Whose settlements it sees, in answers and refusals too.
+    /// Returns the parties whose settlements the caller may see, including in responses and error messages.
     fn sight(&self) -> Sight;
 
     /// Refuses legs in which the party pays more than the caller may deliver.
@@ -45,7 +45,7 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>);
 }
 
-/// A program that has the engine and its keys to itself. It may do everything, and nothing is recorded.
+/// A caller with exclusive use of the engine and its keys. It has every permission, and nothing is recorded.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyOwner;
 

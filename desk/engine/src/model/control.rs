@@ -1,7 +1,7 @@
 //! The controls of a party's reference: its holds, its approval, its amended terms and its cancellation.
 //!
-//! Desks share them through a numbered chain of markers on the ledger. Each marker has the whole state, and the ledger accepts each
-//! number once. The encodings are part of the marker's format and of the store's.
+//! Desks share the controls through a numbered chain of markers on the ledger. Each marker holds the whole state, and
+//! the ledger accepts each number only once. The encodings are part of both the marker format and the store format.
 //!
 //! Invariant: every hold stays pending until it has a marker of its own, even if it repeats another, and a release lifts only the
 //! markers that its desk had seen. Concurrent changes merge so that the stops of both remain.
@@ -27,11 +27,11 @@ pub enum HoldLevel {
 /// How a token asked for a hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum HoldSource {
-    /// By a hold request.
+    /// The hold was placed by an explicit hold request.
     Request,
-    /// By submitting the instruction on hold.
+    /// The instruction was submitted on hold.
     Submission,
-    /// By a line of a file. A later file releases only this kind.
+    /// The hold was placed by a file line. A later file can release only this kind of hold.
     File,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct BoundTerms {
     pub(crate) amendments: u32,
     pub(crate) digest: [u8; 32],
     pub(crate) approval: Approval,
-    /// The tokens that cannot approve them.
+    /// The tokens that wrote these terms, and therefore cannot approve them.
     pub(crate) authors: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
-    /// Completes "it is" or "it was".
+    /// Returns a phrase that completes "it is" or "it was" in a message.
     pub(crate) const fn words(self) -> &'static str {
         match self {
             Self::Cancelled => "cancelled",
@@ -88,7 +88,8 @@ impl Stop {
 }
 
 impl Control {
-    /// What stops an instruction whose terms have this digest. An immediate instruction has none.
+    /// Returns the reason why an instruction with this terms digest must not settle, if any. `digest` is `None` for an
+    /// immediate instruction.
     pub(crate) fn stop(&self, digest: Option<[u8; 32]>) -> Option<Stop> {
         let terms = self.terms.as_ref();
         let is_other = terms.is_some_and(|terms| Some(terms.digest) != digest);
@@ -136,7 +137,7 @@ impl Control {
 pub(crate) struct ControlChain {
     /// The revision of each marker, ending with the newest.
     pub(crate) revisions: Vec<u64>,
-    /// The newest marker's position on the ledger, and its content.
+    /// The newest marker's position on the ledger. `control` is the state after that marker.
     pub(crate) position: u64,
     pub(crate) control: Control,
     /// The number of the next marker.
@@ -144,7 +145,8 @@ pub(crate) struct ControlChain {
 }
 
 impl ControlChain {
-    /// Adds the next marker in ledger order. `seen` is the position of the newest marker that its desk knew, if it says so.
+    /// Adds the next marker in log order. `last_seen_position` is the position of the newest marker that the writing
+    /// desk knew, if the marker records it.
     ///
     /// Numbers normally keep a desk from writing past a marker that it has not seen, but pruning makes them available again.
     pub(crate) fn push(&mut self, position: u64, revision: u64, control: &Control, seen: Option<u64>) {
@@ -155,7 +157,7 @@ impl ControlChain {
         (self.position, self.control) = (position, control.clone().join(&kept));
         self.revisions.push(revision);
         if self.control != *control {
-            // the merged state is news to the marker's own desk too
+            // Add a second revision, because the merged state is also new to the desk that wrote the marker.
             self.revisions.push(!revision);
         }
     }
@@ -167,9 +169,10 @@ pub(crate) struct ControlReplica {
     pub(crate) control: Control,
     /// The last revision seen on the ledger, and the local ones since. Any of those may have been published.
     revisions: Vec<u64>,
-    /// Whether the ledger is not known to have the last revision.
+    /// Whether the latest local revision may be missing from the ledger.
     pub(crate) is_pending: bool,
-    /// Of the newest marker that this process has merged. It is not stored, because a restore reuses positions.
+    /// The position of the newest marker that this process has merged. It is not stored, because a restore reuses
+    /// positions.
     #[borsh(skip)]
     position: u64,
 }
@@ -194,7 +197,7 @@ impl ControlReplica {
         self.is_pending = true;
     }
 
-    /// Merges what the ledger has. A read that a newer one has overtaken is ignored.
+    /// Merges the ledger's chain into this replica. A chain that is older than one already merged is ignored.
     pub(crate) fn merge(&mut self, chain: &ControlChain, now: LogTime) {
         if chain.position < self.position {
             return;

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::base::expiry::expiry_duration;
 use crate::model::reference_forms::forms;
 
-/// How long a proposal stays open unless the instruction says so.
+/// How long a proposal stays open by default.
 const EXPIRES_IN: Duration = Duration::from_secs(3_600);
 
 /// The action that an instruction performs.
@@ -70,22 +70,23 @@ pub struct Instruction {
     /// The id of proposed terms, which identifies all their legs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub terms: Option<String>,
-    /// What an earlier release made the `reference` of the same line of a file. If the party has used one, that counts.
+    /// The references that earlier releases derived from the same file line. If the party has used one of them, that
+    /// reference applies.
     #[serde(skip)]
     pub earlier_references: Vec<String>,
-    /// What only a line of a file can say.
+    /// Additional references, which only a file line can set.
     #[serde(skip)]
     pub further: FurtherReferences,
 }
 
-/// What an instruction is known by, besides its reference. The default is nothing.
+/// The identifiers that an instruction has in addition to its reference. By default there are none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FurtherReferences {
-    /// It uses up this one, too.
+    /// A second reference that the instruction also consumes.
     pub(crate) second: Option<SettlementReference>,
-    /// The same for the counterparty of a swap.
+    /// A second reference that is consumed for the counterparty of a swap.
     pub(crate) counterparty_second: Option<SettlementReference>,
-    /// The nonce of earlier terms that it proposes again.
+    /// The nonce of earlier terms that the instruction proposes again.
     pub(crate) terms: Option<u64>,
 }
 
@@ -115,7 +116,7 @@ impl Instruction {
         Ok(written.with_earlier(&self.earlier_references))
     }
 
-    /// The reference of the proposal that it accepts, or of the other party of its swap.
+    /// Returns the reference of the proposal being accepted, or of the other party of a swap.
     pub(crate) fn counterparty_reference(&self) -> Result<ReferenceForms, Problem> {
         self.counterparty_reference
             .as_deref()

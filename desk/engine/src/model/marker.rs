@@ -10,7 +10,8 @@ const SYMBOL: &str = "seriatim.marker";
 /// Every reference of a marker begins with this.
 pub(crate) const MARKER_PREFIX: &str = "seriatim.marker:";
 
-/// The bytes in a marker's first reference, which names it, and in each of the others, which carry its content.
+/// The length of a marker's name, which is its first reference. Each further reference carries `CONTENT_BYTES` of
+/// content.
 pub(crate) const NAME_BYTES: usize = 16;
 pub(crate) const CONTENT_BYTES: usize = 62;
 
@@ -18,12 +19,12 @@ fn marker_asset(issuer: Party) -> AssetType {
     AssetType { issuer, symbol: SYMBOL.parse::<Symbol>().expect("the symbol is valid") }
 }
 
-/// Whether these legs are a marker's. They never move anything, so hiding them hides no funds.
+/// Whether these legs belong to a marker. Such legs cancel out, so hiding them hides no movement of funds.
 pub(crate) fn is_marker(legs: &[Leg]) -> bool {
     matches!(legs, [out, back] if out.asset.symbol.as_str() == SYMBOL && *back == reversed(*out))
 }
 
-/// A reference that carries up to [`CONTENT_BYTES`].
+/// Encodes up to [`CONTENT_BYTES`] bytes as a marker reference.
 pub(crate) fn marker_reference(bytes: &[u8]) -> SettlementReference {
     format!("{MARKER_PREFIX}{}", hex::encode(bytes)).parse().expect("the bytes fit into a reference")
 }

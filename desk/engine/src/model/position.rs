@@ -1,7 +1,8 @@
-//! Positions as readers get them: a place in the ledger, and a tag that names the history to which it belongs.
+//! Cursors for readers: a journal position, and a tag that identifies the ledger history to which the position belongs.
 //!
-//! The text is the place in decimal, one digit for the kind, and the tag in 20 digits. So positions of one history grow as numbers,
-//! and none is taken for the plain place that earlier programs gave out, which has 20 digits at most.
+//! The text form is the position in decimal, one digit for the kind, and the tag in 20 digits. Cursors of one history
+//! therefore increase numerically, and cannot be confused with the untagged positions of earlier releases, which have
+//! at most 20 digits.
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
@@ -14,28 +15,29 @@ use crate::model::record::SettlementRecord;
 const TAG_DIGITS: usize = 20;
 const START: &str = "start";
 
-/// Where a reader is.
+/// A cursor into the journal's events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReaderPosition {
     /// Before the ledger's first batch.
     Start,
-    /// After an event. The tag is a hash of it, so it is the same on every desk, and outlasts a restore if the event does.
+    /// After an event. The tag is a hash of the event, so it is the same at every desk, and survives a restore if the
+    /// event does.
     Event(u64, u64),
-    /// The same, of a reader of pages that has been told of the gaps.
+    /// After an event, for a reader of pages that has already been informed of the gaps.
     Page(u64, u64),
-    /// After a place without an event. The tag is a hash of the cluster and its incarnation.
+    /// After a position that has no event. The tag is a hash of the cluster and its incarnation.
     Mark(u64, u64),
-    /// After a place of which nothing says to which history it belongs.
+    /// After a position without a tag, as issued by earlier releases. Its history is unknown.
     Plain(u64),
 }
 
 impl ReaderPosition {
-    /// The position of a record's event.
+    /// Returns the cursor just after a record's event.
     pub fn of(record: &SettlementRecord) -> Self {
         Self::Event(record.position, event_tag(record))
     }
 
-    /// The place after which the reader goes on.
+    /// Returns the journal position after which reading resumes, or `None` for the start.
     pub const fn place(self) -> Option<u64> {
         match self {
             Self::Start => None,
@@ -45,7 +47,8 @@ impl ReaderPosition {
 }
 
 pub(crate) fn event_tag(record: &SettlementRecord) -> u64 {
-    // the time tells a transaction that was sent again after a restore; but a proposal from the ledger's state has none
+    // The time distinguishes a transaction that was resubmitted after a restore. Proposals omit it, because a proposal
+    // imported from the ledger's state has no time.
     let time = (record.event != EventKind::Proposed).then_some(record.time);
     tag_of(&canonical_bytes(&(record.transaction, time)))
 }

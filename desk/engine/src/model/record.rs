@@ -19,7 +19,7 @@ pub(crate) use offer_reference::{OfferReference, TRADE_REFERENCE_BYTES_MAX};
 
 /// The last millisecond that RFC 3339 can write.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
-/// The bits of a position that number the events of one transaction.
+/// The number of low bits of a position that hold the event's index within its transaction.
 const NUMBER_BITS: u32 = 16;
 
 /// The status of a settlement. Only `settled` is final, because terms that ended in any other way can be proposed
@@ -38,7 +38,7 @@ pub enum SettlementStatus {
 }
 
 impl SettlementStatus {
-    /// As JSON writes it.
+    /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Open => "open",
@@ -67,25 +67,25 @@ impl From<&Head> for EventTime {
 /// A settlement as of one of its events. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SettlementRecord {
-    /// The event's place in the ledger: the sequence of its transaction, then 16 bits for its number.
+    /// The event's position: its transaction's log position, followed by 16 bits for its index in the transaction.
     pub position: u64,
-    /// What happened.
+    /// The kind of the event.
     pub event: EventKind,
     /// The transaction of the event.
     pub transaction: TransactionId,
-    /// The batch of that transaction; 0 if it is pruned, and the record is from the ledger's state.
+    /// The transaction's batch, or 0 if the batch was pruned and the record was built from the ledger's state.
     pub batch: u64,
-    /// The log time of that batch; without one, a time by which it had happened.
+    /// The batch's log time, or an upper bound if the batch is unknown.
     pub time: LogTime,
     /// The terms of a swap, or of a netted payment.
     pub terms: Option<TermsId>,
-    /// What moves.
+    /// The payments of the settlement.
     pub legs: Vec<Leg>,
     /// The nonce of the terms.
     pub nonce: u64,
-    /// What is locked to the terms, until they settle.
+    /// The allocations that are locked to the terms until they settle.
     pub allocations: Vec<(Origin, Allocation)>,
-    /// All references so far, each with the event that it was given to.
+    /// All references so far, each with its party and the kind of event that used it.
     pub references: Vec<(Party, SettlementReference, EventKind)>,
 }
 
@@ -94,20 +94,17 @@ impl SettlementRecord {
         first_position_of(event.sequence) | u64::from(event.number)
     }
 
-    /// The place of its transaction in the order.
+    /// Returns the log position of the event's transaction.
     pub const fn sequence(&self) -> Sequence {
         Sequence::new(self.position >> NUMBER_BITS)
     }
 
-    /// Whether it is from the ledger's state, so that its batch and time are not known.
+    /// Whether the record was built from the ledger's state, so that its batch and exact time are unknown.
     pub const fn is_from_state(&self) -> bool {
         self.batch == 0
     }
 
-    /// Refuses a proposal of which nobody knows how it has ended.
-    ///
-    /// # Errors
-    /// If its status is `unknown`.
+    /// Fails if the settlement's status is `unknown`, because the proposal ended during a journal gap.
     pub fn expect_known(&self) -> Result<(), Problem> {
         let why = "the proposal ended in batches that the ledger pruned before this desk had read them, and it may \
             have settled. Query another desk, or reconcile it with the counterparty";
@@ -117,17 +114,18 @@ impl SettlementRecord {
         }
     }
 
-    /// All who pay or receive in it.
+    /// Returns all parties that pay or receive in the settlement.
     pub(crate) fn parties(&self) -> BTreeSet<Party> {
         self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).collect()
     }
 
-    /// The settlement after an event. `None` if its legs are not known, or if the event changes nothing.
+    /// Returns the record that results from applying `event` to `before`, or `None` if the legs are unknown or the
+    /// event changes nothing.
     pub(crate) fn after(before: Option<Self>, event: &SettlementEvent, when: EventTime) -> Option<Self> {
         let netted = as_netted_payment(event).filter(|_| before.is_none());
         let event = netted.as_ref().unwrap_or(event);
         let (legs, nonce, mut allocations, mut references) = match before {
-            // funds that were locked twice return after the settlement, which stays what it is
+            // Funds that were locked twice are refunded after the settlement, which does not change its status.
             Some(before) if before.status() == SettlementStatus::Settled && event.references.is_empty() => return None,
             Some(before) => (before.legs, before.nonce, before.allocations, before.references),
             None if event.legs.is_empty() => return None,
@@ -155,7 +153,7 @@ impl SettlementRecord {
         })
     }
 
-    /// Its state after the event.
+    /// Returns the settlement's status after this event.
     pub const fn status(&self) -> SettlementStatus {
         match self.event {
             EventKind::Paid | EventKind::Issued | EventKind::Settled => SettlementStatus::Settled,
@@ -167,35 +165,36 @@ impl SettlementRecord {
         }
     }
 
-    /// Whether the party pays or receives in it.
+    /// Whether the party pays or receives in the settlement.
     pub fn involves(&self, party: &Party) -> bool {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
     }
 
-    /// What a party calls it in its own books: its last reference, or the one from which its offer's is derived.
+    /// Returns the party's own reference for the settlement: the reference from which its offer was derived, or else
+    /// its last reference.
     pub fn reference_of(&self, party: &Party) -> Option<SettlementReference> {
         let offered = OfferReference::of(self).filter(|(seller, _)| seller == party);
         let last = || self.references.iter().rfind(|(by, ..)| by == party).map(|(_, given, _)| given.clone());
         offered.and_then(|(_, offer)| offer.own.parse().ok()).or_else(last)
     }
 
-    /// Whether it has exactly these legs, in any order.
+    /// Whether the settlement has exactly these legs, in any order.
     pub(crate) fn has_legs(&self, legs: &[Leg]) -> bool {
         client::idempotency::same_legs(&self.legs, legs)
     }
 
-    /// Whether its terms are those that a party makes under this reference, by proposing or in a swap.
+    /// Whether `party` created the settlement's terms under this reference, in a proposal or a swap.
     pub(crate) fn is_made_by(&self, party: &Party, reference: &SettlementReference) -> bool {
         let stored = self.given_as(party, reference).map_or(reference, |(stored, _)| stored);
         self.terms.is_some() && Terms::referenced(Vec::new(), party, stored).nonce == self.nonce
     }
 
-    /// The event to which a party has given this reference, or one that looks like it.
+    /// Returns the kind of event for which `party` used this reference, or a look-alike.
     pub(crate) fn given_to(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
         self.given_as(party, reference).map(|(_, kind)| kind)
     }
 
-    /// As [`Self::given_to`], with the reference as it is stored.
+    /// Like [`Self::event_with_reference`], but also returns the reference as stored.
     pub(crate) fn given_as(
         &self,
         party: &Party,

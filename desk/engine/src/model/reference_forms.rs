@@ -7,7 +7,7 @@ use proto::Problem;
 
 use crate::base::error::parsed;
 
-/// Reads the reference in a field.
+/// Parses the reference in a request field into its possible spellings.
 pub(crate) fn forms(field: &str, text: &str) -> Result<ReferenceForms, Problem> {
     if is_planted(Flaw::SpellingsDiffer) {
         return parsed::<SettlementReference>(field, text).map(ReferenceForms::from);

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::instruction::{FurtherReferences, Instruction, InstructionAction};
 
-/// The most minor units of a leg, so that the sums of a day fit into 128 bits.
+/// The maximum quantity of a leg, in minor units, so that a day's totals fit into 128 bits.
 pub(crate) const QUANTITY_MAX: Quantity = Quantity::new(10_i128.pow(30));
 
 /// The action of a queued instruction. A `trade` is one firm's side and waits for the counterparty's side. A `swap`
@@ -23,7 +23,7 @@ pub enum KeptAction {
 }
 
 impl KeptAction {
-    /// As JSON writes it.
+    /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Pay => "pay",
@@ -85,16 +85,16 @@ pub struct KeptRequest {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub hold: bool,
-    /// The file that brings it.
+    /// The id of the file that the instruction comes from.
     #[serde(skip)]
     pub file: Option<u64>,
-    /// Whether it needs an approval whatever its amount, as a part of something larger.
+    /// Whether the instruction needs an approval regardless of its amount, because it is part of a larger total.
     #[serde(skip)]
     pub needs_approval: bool,
 }
 
 impl KeptRequest {
-    /// An instruction without a counterparty and without any option.
+    /// Creates a request without a counterparty or any optional field.
     pub fn new(action: KeptAction, party: String, reference: String, deliver: String) -> Self {
         Self {
             action,
@@ -115,7 +115,7 @@ impl KeptRequest {
         }
     }
 
-    /// As its refusal is recorded.
+    /// Converts the request to the immediate instruction under which a refusal is recorded.
     pub(crate) fn as_instruction(&self) -> Instruction {
         Instruction {
             action: match self.action {
@@ -164,19 +164,19 @@ pub struct Amendment {
     pub priority: Option<u8>,
 }
 
-/// What is done to a kept instruction.
+/// A change to a queued instruction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeptChange {
-    /// It does not settle until it is released.
+    /// Prevents the instruction from settling until it is released.
     Hold,
     /// Ends a hold.
     Release,
-    /// A second person lets it settle.
+    /// Gives a second person's approval for the instruction to settle.
     Approve,
-    /// Changes its details.
+    /// Changes the instruction's details.
     Amend(Box<Amendment>),
-    /// Ends it.
+    /// Cancels the instruction permanently.
     Cancel,
 }
 
@@ -192,12 +192,12 @@ impl KeptChange {
     }
 }
 
-/// Which kept instruction is meant.
+/// Identifies a queued instruction in a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct KeptName {
-    /// Its reference.
+    /// The instruction's reference.
     pub reference: String,
-    /// Whose reference that is. It is needed only if several parties use it.
+    /// The party that owns the reference. Required only if several parties use the same reference.
     pub party: Option<String>,
     /// A change is refused unless the instruction has this version.
     pub version: Option<u32>,

@@ -9,35 +9,35 @@ use ledger::Party;
 use super::marker::is_marker;
 use crate::model::record::SettlementRecord;
 
-/// The parties whose settlements a caller sees. Whatever it does not see is answered as if it did not exist.
+/// The parties whose settlements a caller may see. Responses treat everything else as nonexistent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sight(Option<Arc<BTreeSet<Party>>>);
 
 impl Sight {
-    /// Sees all that the desk knows.
+    /// Unrestricted visibility of all of the desk's data.
     pub const ALL: Self = Self(None);
 
-    /// Sees only what concerns these parties.
+    /// Restricts visibility to the data of these parties.
     pub fn confined_to(parties: BTreeSet<Party>) -> Self {
         Self(Some(Arc::new(parties)))
     }
 
-    /// Whether there is anything that it does not see.
+    /// Whether visibility is restricted to specific parties.
     pub const fn is_confined(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Whether it sees a party's balances, references and name.
+    /// Whether the caller may see a party's balances, references and name.
     pub fn includes(&self, party: &Party) -> bool {
         self.0.as_ref().is_none_or(|parties| parties.contains(party))
     }
 
-    /// The parties to which it is confined.
+    /// Returns the parties to which visibility is restricted, or `None` if it is unrestricted.
     pub(crate) fn confinement(&self) -> Option<&BTreeSet<Party>> {
         self.0.as_deref()
     }
 
-    /// Whether it sees a settlement. Nobody sees markers.
+    /// Whether the caller may see a settlement. Markers are never visible.
     pub fn shows(&self, record: &SettlementRecord) -> bool {
         if is_marker(&record.legs) {
             return false;

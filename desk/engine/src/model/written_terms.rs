@@ -1,4 +1,4 @@
-//! What an instruction or a line asked for, as it was written.
+//! The fields of an instruction or a file line, exactly as the sender wrote them.
 
 use serde::{Deserialize, Serialize};
 use trades::{LineOrder, WrittenAmount};
@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 use super::instruction::Instruction;
 use super::request::KeptRequest;
 
-/// The longest text that is kept, in characters. No valid field is as long.
+/// Stored texts are truncated to this many characters. No valid field is this long.
 const TEXT_CHARACTERS_MAX: usize = 1_000;
 
 /// The fields as they were sent. A line that could not be read has none.

@@ -1,7 +1,7 @@
 //! Instructions and lines that have failed.
 //!
-//! A failure is `open` until its reference is kept or settles, or a person dismisses it. The journal is asked about that when the failure is
-//! read, so that a settlement costs nothing here, and one at another desk counts too.
+//! A failure is `open` until its reference is queued or settles, or a user dismisses it. The journal is checked only
+//! when the failure is read, so settlements cause no work here, and settlements at other desks count too.
 
 use client::plain_text;
 use ledger::{LogTime, Party};
@@ -22,13 +22,15 @@ use crate::model::request::KeptRequest;
 use crate::model::sight::Sight;
 use crate::model::written_terms::{WrittenTerms, shortened};
 
-/// Failures that are kept. A further one displaces the oldest.
+/// The maximum number of stored failures. Each further failure evicts the oldest.
 const FAILURES_MAX: i64 = 100_000;
-/// Failures that wait for the disk. Further ones are only answered, because no instruction waits for this database.
+/// The maximum number of failures waiting to be written. Further failures are reported but not stored, because no
+/// instruction waits for this database.
 const UNWRITTEN_MAX: usize = 50_000;
-/// Failures about which one page asks the journal. Then it ends, even if it is empty.
+/// The maximum number of failures checked against the journal for one page. The scan then stops even if it found
+/// nothing.
 const EXAMINED_MAX: usize = 2_000;
-/// The fewest that are read together.
+/// The minimum number of failures per database read.
 const READ_TOGETHER_MIN: usize = 8;
 
 /// An `open` failure needs attention. It is `resolved` once its reference has been settled, proposed or queued, and
@@ -88,23 +90,23 @@ pub struct FailureView {
 /// Which failures to find. All conditions that are given must hold.
 #[derive(Debug, Clone, Default)]
 pub struct FailureFilter {
-    /// The caller sees it.
+    /// Matches only the failures that the caller may see.
     pub sight: Sight,
-    /// It is in this state now.
+    /// Matches failures that are currently in this state.
     pub state: Option<FailureState>,
-    /// Its reference has this text, in any letter case.
+    /// Matches failures whose reference contains this text, ignoring case.
     pub reference: Option<String>,
-    /// It names this party or counterparty, which need not be known.
+    /// Matches failures with this party or counterparty, even if the desk does not know the name.
     pub party: Option<String>,
-    /// It gives or gets this number, or this number of this asset.
+    /// Matches failures that deliver or receive this amount, written with or without an asset.
     pub amount: Option<String>,
-    /// It gives or gets this asset.
+    /// Matches failures that deliver or receive this asset.
     pub asset: Option<String>,
-    /// It is a line of this file.
+    /// Matches the failed lines of this file.
     pub file: Option<u64>,
-    /// It failed at this time or later.
+    /// Matches failures at or after this time.
     pub since: Option<LogTime>,
-    /// It failed before this time.
+    /// Matches failures before this time.
     pub until: Option<LogTime>,
 }
 
@@ -119,15 +121,15 @@ pub struct FailurePage {
     pub next: Option<String>,
 }
 
-/// A failure as its reporter knows it.
+/// A failed instruction or file line that is to be recorded.
 #[derive(Debug)]
 pub(super) struct FailedWork<'a> {
     pub(super) reference: Option<&'a str>,
     pub(super) terms: WrittenTerms,
     pub(super) error: &'a EngineError,
-    /// Its file and line.
+    /// The file id and line number, if a file line failed.
     pub(super) place: Option<(u64, u64)>,
-    /// What the journal had up to this batch was there before it.
+    /// The journal's last batch before the failure. Settlements up to this batch predate the failure.
     pub(super) batch: u64,
 }
 
@@ -148,13 +150,13 @@ struct FailureRow {
 }
 
 impl Results {
-    /// Notes that an instruction has failed. It does not wait for the disk.
+    /// Records that an immediate instruction failed, without waiting for the disk.
     pub fn note_failure(&self, owner: &ResultOwner, instruction: &Instruction, error: &EngineError) {
         let (reference, terms) = (instruction.reference.as_deref(), WrittenTerms::of_instruction(instruction));
         self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
     }
 
-    /// The same for an instruction that was to be kept.
+    /// Records that an instruction could not be queued, without waiting for the disk.
     pub fn note_unkept(&self, owner: &ResultOwner, request: &KeptRequest, error: &EngineError) {
         let (reference, terms) = (Some(request.reference.as_str()), WrittenTerms::of_request(request));
         self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
@@ -197,7 +199,7 @@ impl Results {
                 "failures are occurring faster than they can be stored: some are recorded only in the access log"
             );
         }
-        // one job writes all that has come by its turn
+        // A single job writes all failures that have accumulated by the time it runs.
         if unwritten.len() == 1 {
             let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten), self.oldest_id());
             drop(self.run(move |connection| {
@@ -208,10 +210,7 @@ impl Results {
         }
     }
 
-    /// The newest failures below an id.
-    ///
-    /// # Errors
-    /// If the database or the journal cannot be read.
+    /// Returns a page of matching failures with ids below `after`, newest first.
     pub async fn failures(
         &self,
         filter: &FailureFilter,
@@ -219,7 +218,7 @@ impl Results {
         limit: usize,
     ) -> Result<FailurePage, Problem> {
         let (mut page, mut below, mut examined) = (FailurePage::default(), after.unwrap_or(u64::MAX), 0);
-        // one more than the page, to know whether there is a next one
+        // Read one more than the limit, to find out whether there is a next page.
         let together = limit.saturating_add(1).max(READ_TOGETHER_MIN);
         loop {
             let mut rows = self.read_failures(filter, below, together).await?;
@@ -241,10 +240,10 @@ impl Results {
         }
     }
 
-    /// Puts an open failure aside, and returns it as it is then.
+    /// Dismisses an open failure, and returns its new state.
     ///
     /// # Errors
-    /// If the caller does not see it, `permit` refuses its party, or the database fails.
+    /// Fails if the caller may not see the failure, `permit` refuses it, or the database fails.
     pub async fn dismiss(
         &self,
         by: &ResultOwner,
@@ -286,7 +285,7 @@ impl Results {
         let high = filter.until.map_or(u64::MAX, first_id_at).min(below);
         let state = match filter.state {
             Some(FailureState::Open) => "AND state = 'open'",
-            // one that is stored as open may be resolved by now
+            // A failure that is stored as open may have been resolved since.
             Some(FailureState::Resolved) => "AND state <> 'dismissed'",
             Some(FailureState::Dismissed) => "AND state = 'dismissed'",
             None => "",
@@ -313,7 +312,7 @@ impl Results {
         .await
     }
 
-    /// Marks those that are resolved by now, so that nobody asks about them again.
+    /// Marks the failures that have since been resolved, so that they are not checked again.
     async fn resolve(&self, rows: &mut [FailureRow]) -> Result<(), Problem> {
         let mut resolved = Vec::new();
         for row in rows.iter_mut().filter(|row| row.view.state == FailureState::Open) {
@@ -335,7 +334,7 @@ impl Results {
 
     async fn is_resolved(&self, FailureRow { id, audience, batch, view }: &FailureRow) -> Result<bool, Problem> {
         let reference = view.reference.as_deref().and_then(|text| forms("reference", text).ok());
-        // then the reference stands for something else
+        // With these errors the reference belongs to another instruction, so its settlement resolves nothing.
         let Some(reference) =
             reference.filter(|_| ![codes::REFERENCE_TAKEN, codes::INSTRUCTION_ENDED].contains(&view.problem.code))
         else {
@@ -353,14 +352,14 @@ impl Results {
         let is_seen = |party: Party| is_shown(audience.as_deref(), Some(&party.to_string()));
         let time = LogTime::from_unix_millis(id / super::IDS_PER_MILLISECOND);
         for user in users {
-            // then it is among the kept instructions, which say what it waits for
+            // The reference has since been queued, and the queued instruction reports its own state.
             if is_seen(user)
                 && party.is_none_or(|party| party == user || view.file.is_some())
                 && self.engine.day().for_files().was_instructed_since(user, reference.plain().clone(), time).await?
             {
                 return Ok(true);
             }
-            // one whose outcome is lost stays open
+            // A failure whose outcome was pruned stays open.
             let Ok(Some(record)) = journal.of_reference(user, reference.plain()).await else { continue };
             let is_done = match action {
                 "withdraw" | "reject" | "cancel" => {
@@ -389,7 +388,7 @@ fn failure_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<FailureRow> {
     Ok(FailureRow { id, audience: row.get(1)?, batch, view })
 }
 
-/// It takes the place of an open failure of the same instruction.
+/// Inserts a failure, replacing any open failure of the same instruction.
 fn insert(connection: &Connection, NewFailure { mut row, subject, marks, file }: NewFailure) -> rusqlite::Result<()> {
     let removal = "DELETE FROM failures WHERE subject = ? AND state = 'open' RETURNING content";
     match connection.prepare_cached(removal)?.query_row([&subject], |row| decoded::<FailureView>(row, 0)).optional()? {
@@ -404,7 +403,7 @@ fn insert(connection: &Connection, NewFailure { mut row, subject, marks, file }:
         .map(drop)
 }
 
-/// Deletes those that are too old, and the oldest of too many.
+/// Deletes expired failures, and the oldest failures beyond `FAILURES_MAX`.
 pub(super) fn prune(connection: &Connection, oldest: u64) -> rusqlite::Result<()> {
     let count = |deleted: usize| match deleted {
         0 => Ok(0),

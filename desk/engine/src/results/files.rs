@@ -1,4 +1,4 @@
-//! What became of files: a summary, the result of each line, and the answer.
+//! The stored results of trade files: a summary, the result of each line, and the response file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::files::LineReport;
 use crate::model::sight::Sight;
 use crate::model::written_terms::shortened;
 
-/// Files that are kept. A further one displaces the oldest.
+/// The maximum number of stored files. Each further file evicts the oldest.
 const FILES_MAX: i64 = 10_000;
-/// What their lines and answers take together, in bytes.
+/// The maximum total size of all stored line results and response files.
 const BYTES_MAX: i64 = 1024 * 1024 * 1024;
-/// How long a file that was refused or broke off needs attention, in milliseconds.
+/// How long a refused or interrupted file is flagged as needing attention.
 const ATTENTION_MS: u64 = 24 * 3_600 * 1_000;
 
 /// A file is `running` while it is processed, and `done` once every line has a result. It is `interrupted` if the
@@ -73,7 +73,7 @@ pub struct FileSummary {
 }
 
 impl FileSummary {
-    /// Whether its whole answer is kept.
+    /// Whether the file's complete response is stored.
     pub fn has_answer(&self) -> bool {
         self.state == FileState::Done && !self.is_cut
     }
@@ -138,10 +138,10 @@ impl From<&LineReport> for LineResult {
     }
 }
 
-/// Lines of a file, in their order.
+/// One page of a file's line results, in file order.
 #[derive(Debug, Default)]
 pub struct LineResultPage {
-    /// What they were answered.
+    /// The results as originally reported.
     pub lines: Vec<LineResult>,
     /// The line after which the next page begins, if there is one.
     pub next: Option<u64>,
@@ -150,15 +150,15 @@ pub struct LineResultPage {
 /// Which files to find. All conditions that are given must hold.
 #[derive(Debug, Clone, Default)]
 pub struct FileFilter {
-    /// The caller sees it.
+    /// Matches only the files that the caller may see.
     pub sight: Sight,
-    /// Its name has this text, in any letter case.
+    /// Matches files whose name contains this text, ignoring case.
     pub name: Option<String>,
-    /// Whether to find only those that need attention.
+    /// Whether to match only files that need attention.
     pub needs_attention: bool,
-    /// It came at this time or later.
+    /// Matches files submitted at or after this time.
     pub since: Option<LogTime>,
-    /// It came before this time.
+    /// Matches files submitted before this time.
     pub until: Option<LogTime>,
 }
 
@@ -173,16 +173,14 @@ pub struct FileSummaryPage {
     pub next: Option<String>,
 }
 
-/// Whether a file has failures that are stored as open, and whether it was left unfinished lately.
+/// An SQL condition for a file with failures that are stored as open. `IS_UNFINISHED` matches a recent file that was
+/// not completed.
 const HAS_FAILURES: &str = "EXISTS (SELECT 1 FROM failures WHERE file = files.id AND state = 'open')";
 const IS_UNFINISHED: &str = "(NOT is_done AND id >= ?4 AND NOT EXISTS (
     SELECT 1 FROM files AS later WHERE later.is_done AND later.sender = files.sender AND later.name IS files.name AND later.id > files.id))";
 
 impl Results {
-    /// The newest files below an id.
-    ///
-    /// # Errors
-    /// If the database or the journal cannot be read.
+    /// Returns a page of matching files with ids below `after`, newest first.
     pub async fn files(
         &self,
         filter: &FileFilter,
@@ -199,20 +197,17 @@ impl Results {
         Ok(FileSummaryPage { files, next })
     }
 
-    /// One file.
+    /// Returns the summary of the file with this id.
     ///
     /// # Errors
-    /// If the caller does not see it, or the database or the journal cannot be read.
+    /// Fails if the caller may not see the file, or the database or the journal cannot be read.
     pub async fn file(&self, sight: &Sight, id: u64) -> Result<FileSummary, Problem> {
         let filter = FileFilter { sight: sight.clone(), ..FileFilter::default() };
         let found = self.read_files(&filter, id..id.saturating_add(1), 1).await?;
         found.into_iter().next().ok_or_else(|| Problem::not_found("file", id.to_string()))
     }
 
-    /// The lines of a file after a line, perhaps only those with a status.
-    ///
-    /// # Errors
-    /// If the database cannot be read.
+    /// Returns the results of a file's lines after line `after`, optionally filtered by status.
     pub async fn lines(
         &self,
         file: &FileSummary,
@@ -228,7 +223,7 @@ impl Results {
             for part in statement.query_map(params![id, integer(after), status], |row| decoded::<Vec<LineResult>>(row, 0))? {
                 let is_wanted = |it: &LineResult| it.line > after && status.as_ref().is_none_or(|status| *status == it.status);
                 for line in part?.into_iter().filter(is_wanted) {
-                    // several messages may begin on one line, and a page does not part them
+                    // Several messages may start on the same line, and a page boundary must not separate them.
                     if let Some(last) = lines.last().map(|last| last.line).filter(|last| lines.len() >= limit && *last != line.line) {
                         return Ok(LineResultPage { lines, next: Some(last) });
                     }
@@ -240,10 +235,10 @@ impl Results {
         .await
     }
 
-    /// The answer to a file, as its sender got it.
+    /// Streams the stored response to a file, exactly as its sender received it.
     ///
     /// # Errors
-    /// If it has none.
+    /// Fails if no complete response is stored.
     pub fn answer(
         self: &Arc<Self>,
         file: &FileSummary,
@@ -286,7 +281,7 @@ impl Results {
             "SELECT id, audience, content, {HAS_FAILURES}, {IS_UNFINISHED} FROM files
              WHERE id >= ?1 AND id < ?2 AND (?3 = '' OR instr(name, ?3)) {attention} ORDER BY id DESC"
         );
-        // before the read: a file is written as done before it leaves this set
+        // Copy the set before reading, because a file is stored as done before it leaves the set.
         let running = lock(&self.running).clone();
         let read = move |connection: &Connection| {
             let mut statement = connection.prepare_cached(&query)?;
@@ -321,7 +316,7 @@ fn id_of(file: &FileSummary) -> i64 {
     file.id.parse().unwrap_or_default()
 }
 
-/// Deletes a file, if it is there. Its failures stay.
+/// Deletes a file's results, if they exist. The file's failures are retained.
 pub(super) fn remove(connection: &Connection, id: i64) -> rusqlite::Result<()> {
     let removed =
         connection.query_row("DELETE FROM files WHERE id = ? RETURNING bytes", [id], |row| row.get::<_, i64>(0));
@@ -332,7 +327,7 @@ pub(super) fn remove(connection: &Connection, id: i64) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Deletes those that are too old, and the oldest of too many, except those that are running.
+/// Deletes expired files, and the oldest files beyond the count and size limits. Running files are never deleted.
 pub(super) fn prune(connection: &Connection, oldest: u64, running: &BTreeSet<u64>) -> rusqlite::Result<()> {
     let query = "SELECT id, id < ?2 OR (SELECT files > ?3 OR bytes > ?4 FROM totals) FROM files WHERE id > ?1 ORDER BY id LIMIT 1";
     let mut last = 0;

@@ -1,4 +1,4 @@
-//! Notes a file's results while they pass on to its sender. If the database fails, that is logged, and the file goes on.
+//! Stores a file's results while they stream to the sender. A database failure is logged, and the file continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,40 +19,40 @@ use crate::files::{FileFault, FileRun, LineReport};
 use crate::model::record::time_text;
 use crate::model::written_terms::shortened;
 
-/// Lines that are written together.
+/// The number of line results that are written as one part.
 const LINES_PER_PART: usize = 256;
-/// What is kept of one file's lines and answer, in bytes: some 300,000 rows.
+/// The maximum stored size of one file's line results and response, which is about 300,000 rows.
 const FILE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// Where a file comes from.
+/// The id, name and sender of a submitted file.
 #[derive(Debug, Clone)]
 pub struct FileOrigin {
-    /// From [`Results::next_id`]. Results under the same id replace the earlier ones.
+    /// The file's id, from [`Results::next_id`]. New results with the same id replace the earlier ones.
     pub id: u64,
-    /// As its sender names it.
+    /// The file name that the sender gave.
     pub name: Option<String>,
-    /// Its sender.
+    /// The file's sender.
     pub owner: ResultOwner,
 }
 
-/// The next reports on a file, and their part of its answer. The last part has no reports.
+/// A chunk of a file's line reports, with the corresponding bytes of the response. The last part has no reports.
 #[derive(Debug)]
 pub struct FilePart {
-    /// In the order of the file.
+    /// The line reports, in file order.
     pub reports: Vec<LineReport>,
-    /// The next bytes of the answer.
+    /// The next bytes of the response file.
     pub answer: Bytes,
 }
 
-/// A file that is being carried out, and noted unless it is a dry run.
+/// A file that is being executed. Its results are stored unless it is a dry run.
 pub struct RecordedFile {
-    /// How many reports will come.
+    /// The total number of line reports to expect.
     pub lines: u64,
-    /// That of the answer, with its charset.
+    /// The response's media type, including the charset.
     pub media_type: String,
-    /// `csv` or `xml`.
+    /// The response's file extension: `csv` or `xml`.
     pub extension: &'static str,
-    /// As [`FileRun::reports`].
+    /// The stream of reports and response bytes. It behaves like [`FileRun::reports`].
     pub parts: BoxStream<'static, Result<FilePart, Problem>>,
 }
 
@@ -63,7 +63,7 @@ impl std::fmt::Debug for RecordedFile {
 }
 
 impl Results {
-    /// Turns a file's reports into its answer, and notes both. A dry run leaves no note.
+    /// Builds a file's response from its reports, and stores both. A dry run stores nothing.
     pub fn record(self: &Arc<Self>, origin: FileOrigin, run: FileRun) -> RecordedFile {
         let FileRun { lines, reports, answer, course, .. } = run;
         let (media_type, extension) = (answer.media_type.clone(), answer.extension);
@@ -100,7 +100,7 @@ impl Results {
         RecordedFile { lines, media_type, extension, parts: parts.boxed() }
     }
 
-    /// Notes a file of which no line was carried out. It does not wait for the disk.
+    /// Records a file that was refused before any line was executed, without waiting for the disk.
     pub fn note_refusal(&self, origin: &FileOrigin, fault: &FileFault) {
         let problem = match fault {
             FileFault::Failed(error) => PastProblem::from(error),
@@ -153,17 +153,18 @@ impl Results {
     }
 }
 
-/// If it is dropped before the file's end, the file is interrupted, and has the lines so far.
+/// Stores the results of a running file. If dropped early, it marks the file as interrupted and stores the lines so
+/// far.
 struct Recorder {
     results: Arc<Results>,
     origin: FileOrigin,
     summary: FileSummary,
-    /// How far the journal was when the file began.
+    /// The journal's last batch when the file started.
     batch: u64,
-    /// What is not written yet.
+    /// The line results that are not written yet. `response` buffers the corresponding bytes.
     lines: Vec<LineResult>,
     answer: Vec<u8>,
-    /// What is written.
+    /// The number of parts written so far. `bytes` is their total size.
     parts: i64,
     bytes: usize,
 }
@@ -183,7 +184,7 @@ impl Recorder {
         self.answer.extend_from_slice(&part.answer);
         let is_due = self.lines.len() >= LINES_PER_PART || self.summary.state == FileState::Done;
         if is_due && self.write().await.is_err() {
-            // an answer with a hole is never given out
+            // Mark the file as truncated, so that an incomplete response is never served.
             self.summary.is_cut = true;
         }
     }

@@ -6,7 +6,7 @@ use crate::history::names::Names;
 use crate::model::written_terms::WrittenTerms;
 
 impl WrittenTerms {
-    /// One line for each thing by which it is found. Names that nobody knows are found as they are written.
+    /// Returns the search keys, one per line. Unknown names are indexed as written.
     pub(super) fn marks(&self, names: &Names) -> String {
         let parties = self.party.iter().chain(&self.counterparty).map(|name| party_mark(names, name));
         let amounts =
@@ -29,7 +29,7 @@ pub(super) fn asset_mark(names: &Names, name: &str) -> String {
     format!("\nasset {}\n", asset_key(names, name))
 }
 
-/// For `1000.50` or `1000.50 USD`.
+/// Builds the search key for an amount such as `1000.50` or `1000.50 USD`.
 pub(super) fn amount_mark(names: &Names, text: &str) -> String {
     match names.split_amount("amount", text) {
         Ok((number, asset)) => number_mark(number, &asset_key(names, asset)),
@@ -42,14 +42,14 @@ fn asset_key(names: &Names, name: &str) -> String {
         .map_or_else(|_unknown| folded(name), |asset| asset.to_string())
 }
 
-/// Zeros at either end of the number do not matter.
+/// Builds the search key for a number, ignoring leading zeros and trailing decimal zeros.
 fn number_mark(number: &str, asset: &str) -> String {
     let number = folded(number).replace('_', "");
     let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
     format!("\namount {}.{} {asset}\n", whole.trim_start_matches('0'), fraction.trim_end_matches('0'))
 }
 
-/// The same for texts that look alike, or differ only in letter case.
+/// Normalises text for searching, so that look-alike characters and letter case do not matter.
 pub(super) fn folded(text: &str) -> String {
     plain_text(text.trim()).to_lowercase().replace('\n', " ")
 }

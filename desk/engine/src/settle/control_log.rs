@@ -1,4 +1,5 @@
-//! Reads and writes the markers by which desks with the same keys share their stops (decision 0020).
+//! Reads and writes the ledger markers through which desks with the same keys share their holds and cancellations
+//! (decision 0020).
 //!
 //! Invariant: an attempt that begins after a stop was acknowledged sees its marker. A desk submits only if its journal was current
 //! less than [`LEASE`] ago, and a stop is acknowledged only when its marker is that old. So a payment needs no extra round trip.
@@ -32,14 +33,16 @@ use crate::model::record::SettlementRecord;
 
 pub(crate) use key::MarkerContent;
 
-/// Covers two linearizable reads at 70 ms between sites. All versions of the desk must agree on it.
+/// How long a desk may treat its journal as current. Covers two linearizable reads at 70 ms between sites. All versions
+/// of the desk must use the same value.
 const LEASE: Duration = Duration::from_millis(380);
 /// Allows for monotonic clocks that run at different rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(150);
-/// The lease is renewed this often after its last use: for about a minute.
+/// How many times the lease is renewed after its last use, which takes about a minute.
 const IDLE_RENEWALS: u32 = 400;
-/// References in one transaction, give or take a marker's. That is about half of the limits on bytes and terms.
+/// The maximum number of references in one transaction, which the last marker may exceed. This uses about half of the
+/// limits on bytes and terms.
 const REFERENCES_MAX: usize = 384;
 
 #[derive(Debug)]
@@ -107,15 +110,15 @@ impl ControlLog {
         }
     }
 
-    /// Waits until the markers in the journal bind all other desks.
+    /// Waits until every other desk is guaranteed to see the markers that are now in the journal.
     pub(crate) async fn until_leases_expire(&self) {
         if !is_planted(Flaw::LeaseNotAwaited) {
             sleep_until(self.journal.markers().added_at() + LEASE + LEASE_MARGIN).await;
         }
     }
 
-    /// The markers about one of a party's references, as far as the journal has come. The ledger fills its gaps.
-    /// Fails for a blocked party, whose markers the desk may be unable to find.
+    /// Reads the marker chain of one of a party's references from the journal, querying the ledger for any gaps. Fails
+    /// for a blocked party, whose markers the desk may be unable to find.
     pub(crate) async fn read(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
         if let Some(why) = self.names.why_blocked(&party) {
             return Err(Problem::new(ProblemKind::Forbidden, why));
@@ -144,7 +147,7 @@ impl ControlLog {
                 (None, _) => None,
             };
         }
-        // not by number, because the number of a pruned marker can be used again
+        // Order by position instead of number, because the number of a pruned marker can be reused.
         markers.into_iter().for_each(|(position, it)| chain.push(position, it.revision, &it.control, it.seen));
         Ok(chain)
     }
@@ -164,7 +167,8 @@ impl ControlLog {
 
     /// Appends markers of one party, each under the given number. Returns when the journal has them.
     ///
-    /// They bypass the outbox: the store keeps them pending, and a late copy finds its number taken.
+    /// Markers bypass the outbox, because the store tracks them as pending, and a late duplicate is rejected since its
+    /// number is taken.
     pub(crate) async fn append(&self, party: Party, markers: Vec<(u64, MarkerContent)>) -> Result<(), EngineError> {
         let (key, signer, other) = (self.key(party).await?, self.names.signer(&party)?, single_use_key(&self.client));
         // a wrong local clock must not keep a stop off the ledger

@@ -1,7 +1,7 @@
-//! Settles a trade in one transaction, if one file speaks for both sides and neither has begun it.
+//! Settles a trade in one transaction, if one file acts for both sides and neither side has started the trade.
 //!
-//! Whatever has begun, by an earlier release, at another desk or at this very moment, is left to [`crate::files::matching`]. Both ways use
-//! the same references, so only one of them can happen.
+//! A trade that was already started, by an earlier release, at another desk or concurrently, is left to
+//! [`crate::files::matching`]. Both paths use the same references, so only one of them can commit.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::files::report::LineReport;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
 
 impl FileSession {
-    /// Returns whether the trade has settled. If not, nothing has happened, and the sides go on by themselves.
+    /// Tries to settle both sides in one transaction. Returns `false` if nothing was done, in which case each side must
+    /// be settled separately.
     pub(in crate::files) async fn swap(
         &self,
         line: &PlannedLine,
@@ -37,7 +38,7 @@ impl FileSession {
                 Ok(true)
             }
             Err(error) if error.is_unknown() => Err(error),
-            // a message stands even if the other side cannot deliver, and each is told its own reason
+            // A message stays valid even if the other side cannot deliver, and each side gets its own reason.
             Err(error) if was_overtaken(&error) || line.message.is_some() => {
                 matcher.follower().until_current().await?;
                 Ok(false)

@@ -1,4 +1,5 @@
-//! Brings one side of a trade as far as it can go, whether the counterparty's file comes before, after or at the same moment.
+//! Advances one side of a trade as far as possible, whether the counterparty's file arrives earlier, later or
+//! concurrently.
 //!
 //! ```text
 //! own reference   counterparty's proposal
@@ -9,8 +10,9 @@
 //! ended           open          ─► accept it
 //! held            none          ─► propose the same terms again
 //! ```
-//! If both propose at once, the ledger orders them. The later proposer's journal has both when its own is final, so it always
-//! notices, and the earlier one never yields. Both cannot settle: a party accepts only while it has nothing locked itself.
+//! If both parties propose concurrently, the log orders the proposals. The later proposer's journal has both once its
+//! own is final, so the later proposer always notices, and the earlier one never withdraws. At most one proposal
+//! settles, because a party accepts only while it has no funds locked itself.
 
 use std::sync::Arc;
 
@@ -30,7 +32,8 @@ use crate::model::instruction::{FurtherReferences, Instruction, InstructionActio
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::settle::settler::Settler;
 
-/// Proposing, withdrawing, accepting and a look at the result, and two steps that others have overtaken.
+/// The maximum number of matching steps per side: propose, withdraw, accept, read the result, and two retries after
+/// concurrent changes.
 const STEPS_MAX: usize = 6;
 
 /// One party's part in a trade or a delivery.
@@ -42,18 +45,19 @@ pub(in crate::files) struct LineSide<'a> {
 
 #[derive(Debug, Clone, Copy)]
 pub(in crate::files) enum SideWork<'a> {
-    /// If its file has the counterparty's equal side, other proposals of the counterparty are no mismatch.
+    /// One side of a trade. If the same file has the counterparty's matching side (`has_counterpart`), other proposals
+    /// of the counterparty do not count as a mismatch.
     Trade { side: &'a SideOfTrade, has_counterpart: bool },
-    /// A message's delivery free of payment.
+    /// A free-of-payment delivery that a message instructs.
     Delivery(&'a Instruction, &'a [Leg]),
 }
 
-/// What a side does next.
+/// The next step in matching one side of a trade.
 enum MatchingStep {
     Instruct(Box<Instruction>),
-    /// It is settled, or waits for the counterparty.
+    /// Report this settlement, which has settled or is waiting for the counterparty.
     Report(Box<SettlementRecord>),
-    /// The counterparty has proposed this instead.
+    /// The counterparty has proposed different terms.
     Mismatch(Box<Standing>, TradeDifference),
 }
 
@@ -122,7 +126,7 @@ impl Matcher {
                 }
                 MatchingStep::Mismatch(theirs, how) => return Err(self.mismatch(side, &theirs, how, report).await?),
             };
-            // a message looks again: another one may have taken the same reference at another desk
+            // A message rereads the result, because another message may have used the same reference at another desk.
             let is_last = instruction.action == InstructionAction::Accept && side.name.instruction.is_none();
             match self.settler.settle(Arc::clone(caller), index, instruction).await {
                 Ok(settlement) if is_last => {
@@ -140,14 +144,15 @@ impl Matcher {
         Err(last)
     }
 
-    /// The proposal with which a side of a trade would begin, if a swap can take its place.
+    /// Returns the proposal that would start this side of a trade, or `None` if a single-transaction swap cannot
+    /// replace the proposal.
     pub(in crate::files) async fn first_proposal(&self, LineSide { name, work }: LineSide<'_>) -> Option<Instruction> {
         let SideWork::Trade { side, has_counterpart } = work else { return None };
         let is_fit = side.proposal.expires_in().is_ok() && self.settler.can_swap([side.given.asset, side.got.asset]);
         if !is_fit || self.standings.own(name, false).await.ok()?.is_some() {
             return None;
         }
-        // a row has only one part, so the other side's own reference shows all that it has done
+        // A table row has only one part, so the other side's own reference covers everything that side has done.
         if name.instruction.is_none() {
             return Some(under(&side.proposal, self.standings.unused(name).await.ok()?));
         }
@@ -241,7 +246,7 @@ impl Matcher {
         let alone = |reference| (reference, FurtherReferences::default());
         Ok(match (own, theirs) {
             (Some(own), Some(theirs)) if is_open(&own) => {
-                // the counterparty does not see a proposal under another name
+                // The counterparty cannot find a proposal that has a different reference.
                 let is_unseen = !name.is_of_trade(&own.reference);
                 match is_settled(&theirs) || theirs.record.position < own.record.position || !is_live(&own) || is_unseen
                 {
@@ -266,7 +271,8 @@ impl Matcher {
         })
     }
 
-    /// The instruction that makes an ended proposal again. Fails unless this desk has held it.
+    /// Returns the instruction that renews a withdrawn or expired proposal. Fails unless this desk put the proposal on
+    /// hold.
     pub(in crate::files) async fn released(
         &self,
         party: Party,
@@ -302,7 +308,7 @@ impl Matcher {
         Ok(EngineError::TradeMismatch(format!("{other}'s proposal {reference:?} states that {legs}")))
     }
 
-    /// Such as `bob delivers 5 BOND to alice and alice delivers 502.50 USD to bob`.
+    /// Describes `legs` in words, such as `bob delivers 5 BOND to alice and alice delivers 502.50 USD to bob`.
     pub(in crate::files) async fn deliveries(&self, legs: &[Leg]) -> Result<String, EngineError> {
         let mut words = Vec::new();
         for leg in legs {
@@ -313,7 +319,8 @@ impl Matcher {
     }
 }
 
-/// The first thing in which other legs differ from a party's own. If they are equal, that can only be the date.
+/// Returns the first difference between a party's own legs and the other legs. If the legs are equal, only the date can
+/// differ.
 pub(in crate::files) fn difference(party: &Party, own: &[Leg], other: &[Leg]) -> TradeDifference {
     let split = |legs: &[Leg]| {
         [legs.iter().find(|leg| leg.payer == *party).copied(), legs.iter().find(|leg| leg.receiver == *party).copied()]
@@ -360,7 +367,8 @@ fn is_of_other_part(name: &LineName, side: &SideOfTrade, theirs: &Standing) -> b
             || (name.instruction.is_some() && (is_of_trade || instruction_of(&theirs.record, &name.party).is_some())))
 }
 
-/// An instruction that comes again with another `CmonId`, or none, must not be confirmed as another trade.
+/// Fails if an instruction is resent with a different `CmonId`, or none, so that it is not confirmed as a different
+/// trade.
 fn expect_same_trade(name: &LineName, own: &Standing) -> Result<(), EngineError> {
     let mut references = own.record.references.iter().map(|(_, reference, _)| reference).chain([&own.reference]);
     let is_own =
@@ -375,7 +383,8 @@ fn expect_same_trade(name: &LineName, own: &Standing) -> Result<(), EngineError>
     )))
 }
 
-/// Two trades that name one reference of the counterparty must not both be reported as settled.
+/// Fails if the counterparty's proposal settled against another of our references. Two trades that name the same
+/// counterparty reference must not both be reported as settled.
 fn expect_own_acceptance(side: &SideOfTrade, settled: &SettlementRecord) -> Result<(), EngineError> {
     let is_own = |given: &SettlementReference| {
         [&side.reference, &matched(&side.reference)].iter().any(|own| look_alike(given.as_str(), own.as_str()))

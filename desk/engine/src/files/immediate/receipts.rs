@@ -1,7 +1,8 @@
-//! Finds the delivery that a receipt free of payment waits for. One delivery is confirmed to one receipt.
+//! Finds the delivery that a free-of-payment receipt instruction is waiting for. Each delivery is confirmed to at most
+//! one receipt.
 //!
-//! The ledger has a delivery under its own reference, and only the desk that made it knows its trade. So for a delivery from
-//! another desk, a receipt with a `CmonId` goes by parties, security, quantity and date.
+//! The ledger records a delivery under its own reference, and only the desk that made the delivery knows its trade. A
+//! receipt with a `CmonId` therefore matches a delivery from another desk by parties, security, quantity and date.
 
 use ledger::{Leg, SettlementReference};
 use trades::{LineReason, LineStatus};
@@ -60,7 +61,8 @@ impl FileSession {
         Ok(found.filter(|it| it.record.involves(&leg.receiver) && counts(it)))
     }
 
-    /// Reports a delivery, unless another receipt has it.
+    /// Claims the delivery for this receipt and reports it as settled. Returns `false` if another receipt has claimed
+    /// it.
     async fn confirm(
         &self,
         name: &LineName,

@@ -1,14 +1,14 @@
-//! The references under which a line stands on the ledger, and what has become of it there.
+//! The references that a file line uses on the ledger, and the state of the line's settlement.
 //!
-//! | Reference | Is given to |
+//! | Reference | Used for |
 //! |---|---|
-//! | `T-1` | the proposal or acceptance of a trade, or by both parties to its swap |
-//! | `T-1 (part 2)` | that of a further instruction of the same party for this trade |
-//! | `I-1`, beside one of these | whatever an instruction does first, so that it happens once whichever trade it names |
-//! | `I-1` alone | a delivery free of payment, which has room for one reference. Only the journal has its trade |
-//! | `I-1 (TxId)` | the same, if `I-1` is also the name of a trade |
-//! | `T-1 (matched)` | an acceptance, if the party's own proposal has used up `T-1` |
-//! | `T-1 (released 1)` | the terms of `T-1`, when they are proposed again after a hold. The ledger settles terms once |
+//! | `T-1` | the proposal or acceptance of a trade, or its swap (by both parties) |
+//! | `T-1 (part 2)` | a further instruction of the same party for this trade |
+//! | `I-1`, with one of the above | an instruction's first action, so that it runs once whichever trade it names |
+//! | `I-1` alone | a free-of-payment delivery, which has room for one reference. Only the journal has its trade |
+//! | `I-1 (TxId)` | replacing `I-1`, if `I-1` is also a trade reference |
+//! | `T-1 (matched)` | an acceptance, if the party's own proposal has consumed `T-1` |
+//! | `T-1 (released 1)` | the terms of `T-1`, proposed again after a hold. The ledger settles terms only once |
 
 use std::sync::Arc;
 
@@ -22,18 +22,18 @@ use crate::history::lookup::Lookup;
 use crate::model::instruction::FurtherReferences;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
-/// Instructions of one party for one trade. Each costs the others a look-up.
+/// The maximum number of instructions of one party for one trade. Each instruction costs the others a lookup.
 pub(in crate::files) const PARTS_MAX: u32 = 100;
 const RELEASES_MISSED_MAX: usize = 100;
 
-/// What a party calls its line.
+/// The party and references that identify a file line.
 #[derive(Debug, Clone)]
 pub(in crate::files) struct LineName {
     pub(in crate::files) party: Party,
     pub(in crate::files) trade: SettlementReference,
-    /// A message's own reference.
+    /// The message's own reference (`TxId`), or `None` for a table row.
     pub(in crate::files) instruction: Option<SettlementReference>,
-    /// Whether a message names its trade. If not, `trade` is its own reference.
+    /// Whether the message names its trade with a `CmonId`. If not, `trade` is the message's own reference.
     pub(in crate::files) has_common_id: bool,
 }
 
@@ -49,7 +49,8 @@ impl LineName {
         Self { party, trade, instruction: None, has_common_id: false }
     }
 
-    /// What a cancellation names.
+    /// Returns the reference by which a cancellation identifies the line: the instruction's if there is one, otherwise
+    /// the trade's.
     pub(in crate::files) fn own(&self) -> &SettlementReference {
         self.instruction.as_ref().unwrap_or(&self.trade)
     }
@@ -58,12 +59,12 @@ impl LineName {
         NoteId::of_reference(&self.party, self.own())
     }
 
-    /// The same, and that of its trade.
+    /// Returns the note ids of the line's own reference and of its trade reference.
     pub(in crate::files) fn ids(&self) -> [NoteId; 2] {
         [self.id(), NoteId::of_reference(&self.party, &self.trade)]
     }
 
-    /// Whether a reference is that of its trade, or was formed from it.
+    /// Whether `reference` is the line's trade reference, or was derived from it.
     pub(in crate::files) fn is_of_trade(&self, reference: &SettlementReference) -> bool {
         look_alike(reference.as_str(), self.trade.as_str())
             || reference.as_str().strip_prefix(self.trade.as_str()).is_some_and(|rest| rest.starts_with(" ("))
@@ -76,7 +77,7 @@ impl Standing {
     }
 }
 
-/// Finds what lines have done.
+/// Looks up the settlements that file lines have created.
 #[derive(Debug)]
 pub(crate) struct Standings {
     journal: Arc<Journal>,
@@ -88,7 +89,8 @@ impl Standings {
         Arc::new(Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) })
     }
 
-    /// What the line has done, if anything. With `claims`, a settlement that names no instruction becomes this one's.
+    /// Returns the line's settlement, if any. With `may_claim`, a settlement that names no instruction is assigned to
+    /// this line's instruction.
     pub(in crate::files) async fn own(&self, name: &LineName, claims: bool) -> Result<Option<Standing>, EngineError> {
         let first = match &name.instruction {
             Some(instruction) => Box::pin(self.of_instruction(name, instruction, claims)).await?,
@@ -102,7 +104,7 @@ impl Standings {
         Ok(Some(Standing { record: matched.map_or(first.record, |it| it.record), reference: first.reference }))
     }
 
-    /// Whether nothing is open or has settled under these names.
+    /// Whether none of these lines has an open or settled settlement.
     pub(in crate::files) async fn is_idle(&self, names: &[LineName]) -> Result<bool, EngineError> {
         for name in names {
             let status = self.own(name, false).await?.map(|own| own.status());
@@ -129,7 +131,7 @@ impl Standings {
                 return Ok(Some(Standing { reference: first.unwrap_or(found.reference), record: found.record }));
             }
         }
-        // an earlier release, a row or JSON has used the trade's reference alone
+        // An earlier release, a table row or a JSON instruction used only the trade reference.
         if let Some(claimed) = self.journal.claimed_by([party; 2], instruction).await?.pop() {
             return Ok(self.at(party, claimed).await?);
         }
@@ -147,7 +149,8 @@ impl Standings {
         }
     }
 
-    /// What another party has done with `viewer` under a trade's reference, in the order of its instructions.
+    /// Returns the settlements between `party` and `viewer` under a trade reference, in the order of `party`'s
+    /// instructions.
     pub(in crate::files) async fn parts(
         &self,
         party: Party,
@@ -162,7 +165,7 @@ impl Standings {
         Ok(found)
     }
 
-    /// The references for a line that has done nothing yet.
+    /// Chooses the references for a line that has no settlement yet.
     pub(in crate::files) async fn unused(
         &self,
         name: &LineName,
@@ -181,7 +184,7 @@ impl Standings {
         Err(EngineError::ReferenceTaken(detail))
     }
 
-    /// The reference for a delivery that has not been made. With `notes`, the journal gets its trade.
+    /// Chooses the reference for a new delivery. With `record_trade`, also records the delivery's trade in the journal.
     pub(in crate::files) async fn unused_for_delivery(
         &self,
         name: &LineName,
@@ -195,7 +198,8 @@ impl Standings {
         Ok(reference)
     }
 
-    /// The same settlement under the reference of its trade. `None` for a delivery that has not named one at this desk.
+    /// Returns the settlement paired with its trade reference, or `None` for a delivery whose trade this desk does not
+    /// know.
     pub(in crate::files) async fn by_trade(&self, party: Party, own: &Standing) -> Result<Option<Standing>, Problem> {
         if own.record.terms.is_some() {
             return Ok(Some(own.clone()));
@@ -203,12 +207,12 @@ impl Standings {
         Ok(self.journal.trade_of(party, &own.reference).await?.map(|reference| Standing { reference, ..own.clone() }))
     }
 
-    /// Notes that the party's proposal ends only for a while.
+    /// Records that the party's proposal is withdrawn because of a hold, and may be released later.
     pub(in crate::files) async fn hold(&self, party: Party, own: &Standing) -> Result<(), Problem> {
         self.journal.set_held(NoteId::of_reference(&party, &own.reference), releases(&own.record, &party)).await
     }
 
-    /// The references under which a proposal is made again, if this desk has held it.
+    /// Returns the references under which to renew a proposal, or `None` unless this desk put it on hold.
     pub(in crate::files) async fn release(
         &self,
         party: Party,
@@ -220,7 +224,7 @@ impl Standings {
         if !is_held {
             return Ok(None);
         }
-        // a journal with gaps may not have all releases
+        // A journal with gaps may be missing some releases.
         for count in (earlier + 1..).take(RELEASES_MISSED_MAX) {
             let reference = suffixed(&own.reference, &format!("released {count}"));
             if !self.is_used(party, &reference).await? {
@@ -231,7 +235,7 @@ impl Standings {
         Ok(None)
     }
 
-    /// Those of the desk's parties `among` that have used a reference, each with the position of its settlement.
+    /// Returns the desk's parties in `candidates` that have used `reference`, each with the position of its settlement.
     pub(in crate::files) async fn users(
         &self,
         among: &[Party],
@@ -244,7 +248,8 @@ impl Standings {
         Ok(users)
     }
 
-    /// The settlement of a party's reference, which involves the desk's party `own`. Fails if nobody knows how it has ended.
+    /// Returns the settlement with `party`'s reference, if it involves the desk's party `viewer`. Fails if the
+    /// settlement's outcome is unknown.
     pub(in crate::files) async fn seen_by(
         &self,
         own: Party,
@@ -260,8 +265,8 @@ impl Standings {
         self.seen_by(party, party, reference).await
     }
 
-    /// Whether a reference is known to stand for another instruction. If not, the line must not evade it: another desk may just
-    /// have used it for this very one.
+    /// Whether `reference` is known to belong to another instruction. If not, the line must not choose a different
+    /// reference, because another desk may just have used this one for the same instruction.
     async fn is_of_another(&self, name: &LineName, reference: &SettlementReference) -> Result<bool, Problem> {
         let Some(record) = self.lookup.recall(name.party, name.party, reference).await? else { return Ok(false) };
         Ok(match instruction_of(&record, &name.party) {
@@ -280,7 +285,7 @@ pub(in crate::files) fn matched(first: &SettlementReference) -> SettlementRefere
     suffixed(first, "matched")
 }
 
-/// The message by which a party has come to a settlement.
+/// Returns the `TxId` of the message with which `party` instructed this settlement.
 pub(in crate::files) fn instruction_of<'a>(record: &'a SettlementRecord, party: &Party) -> Option<&'a str> {
     let second = references_of(record, party).nth(1).filter(|second| !is_release(second))?.as_str();
     let second = Some(second).filter(|second| OfferReference::read(second).is_none())?;
@@ -295,7 +300,8 @@ pub(in crate::files) fn references_of<'a>(
     record.references.iter().filter(move |(by, ..)| *by == party).map(|(_, reference, _)| reference)
 }
 
-/// Whether the party has proposed it under this reference, or has led its swap. A proposal that is older than history shows none.
+/// Whether the party proposed the settlement under this reference, or initiated its swap. A proposal that predates the
+/// retained history shows no reference.
 pub(in crate::files) fn is_proposal_of(party: &Party, found: &Standing) -> bool {
     found.record.given_to(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
         || found.record.is_made_by(party, &found.reference)

@@ -36,7 +36,8 @@ pub(in crate::files) struct LineStop {
 }
 
 impl LineStop {
-    /// What the line says itself, or else another line of its file. A cancellation counts in any case.
+    /// Returns the reason not to settle `line`, taken from the line itself or else from another line of its file. A
+    /// cancellation always takes precedence.
     pub(in crate::files) fn of(line: &PlannedLine) -> Option<Self> {
         let (reason, remark) = match (line.due, line.others.stop) {
             (LineDue::Cancelled, _) => (LineReason::Cancelled, "cancelled".to_owned()),
@@ -69,7 +70,7 @@ impl LineStop {
 }
 
 impl FileSession {
-    /// Sees to it that nobody can settle the line, and reports what is true then.
+    /// Ensures that the line can no longer settle, and reports its resulting state.
     pub(in crate::files) async fn stop(
         &self,
         line: &PlannedLine,
@@ -91,7 +92,7 @@ impl FileSession {
             report.local_only = true;
             report.remark(UNSHARED);
         }
-        // a row of a kept file may call off another row of it
+        // A row of a queued file may cancel another row of the same file.
         let has_row = self.keeping == Keeping::Asked && line.others.same.or(line.others.different).is_some();
         let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
@@ -132,8 +133,8 @@ impl FileSession {
         Ok(())
     }
 
-    /// A line that is due releases what its own party has held, but does not act for a counterparty that has held it. Returns
-    /// whether it has to wait for that one.
+    /// Releases the hold of a due line's own party, and returns whether the line must still wait for the counterparty
+    /// to release its hold.
     pub(in crate::files) async fn awaits_release(
         &self,
         line: &PlannedLine,
@@ -157,7 +158,7 @@ impl FileSession {
         Ok(false)
     }
 
-    /// Withdraws what a party has proposed under a name, unless this is a dry run. Returns what has become of it.
+    /// Withdraws the line's open proposal, unless this is a dry run. Returns the resulting state of the settlement.
     pub(in crate::files) async fn withdraw(
         &self,
         line: u64,
@@ -173,7 +174,7 @@ impl FileSession {
         if self.dry_run || own.as_ref().is_some_and(|own| own.status() == SettlementStatus::Settled) {
             return Ok(own);
         }
-        // noted first, so that a crash cannot leave a withdrawal without its reason
+        // Record the reason first, so that a crash cannot leave a withdrawal without its reason.
         self.caller.still_valid()?;
         match &own {
             _ if cancels => {
@@ -205,7 +206,7 @@ impl FileSession {
         }
         match standings.own(name, false).await? {
             Some(own) if own.status() == SettlementStatus::Open => Err(still_open(failure)),
-            // a reference no longer stands for an offer that has ended
+            // A reference no longer resolves to an offer that has ended.
             None => {
                 let Some(terms) = open.record.terms else { return Ok(None) };
                 let ended = self.runner.journal.of_terms(terms).await?;
@@ -215,7 +216,7 @@ impl FileSession {
         }
     }
 
-    /// Whom the line stops, and whether it cancels an instruction of its own file.
+    /// Returns the lines that `line` stops, and whether it cancels an instruction in its own file.
     async fn stopped_names(&self, line: &PlannedLine) -> Result<(Vec<LineName>, bool), EngineError> {
         let party = match line.plan.as_ref().map(|plan| &plan.work) {
             Ok(LineWork::Cancel(party)) => Some(*party),
@@ -240,7 +241,8 @@ impl FileSession {
         Ok((names, is_in_file))
     }
 
-    /// The party that a line means if it names only a reference: the one whose file it is, or else the one that has used it.
+    /// Infers the party of a line that has only a reference: the file's sole owner, or else the owner that has used the
+    /// reference.
     pub(in crate::files) async fn owners_of(&self, text: &str) -> Result<Vec<Party>, Problem> {
         if self.owners.len() == 1 {
             return Ok(self.owners.clone());

@@ -1,4 +1,5 @@
-//! Whether a file waits for a second person. Its sums decide, so that an amount cannot pass in parts.
+//! Decides whether a file needs approval by a second person. The file's totals count, so that splitting an amount
+//! cannot avoid the approval.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ impl FileSession {
     /// Whether any party delivers more of an asset in the whole file than it may without an approval.
     pub(in crate::files) async fn is_above_approval(&self, mut lines: FileLines<SpoolReader>) -> Result<bool, Problem> {
         let (day, most) = (&self.runner.day, Quantity::new(i128::MAX));
-        // only of the desk's parties and of assets that have such an amount, so it is bounded
+        // Bounded, because it covers only the desk's parties and assets that have an approval threshold.
         let mut sums = BTreeMap::<(Party, AssetType), Quantity>::new();
         loop {
             let read;
@@ -52,7 +53,7 @@ impl FileSession {
         }
     }
 
-    /// An acceptance may name only the id of its terms.
+    /// Returns the plan's legs, reading them from the journal if an acceptance names only the id of its terms.
     async fn legs_of(&self, plan: &LinePlan) -> Result<Vec<Leg>, Problem> {
         let terms = match &plan.work {
             LineWork::Instruct(it) if plan.only_accepts() => it.terms.as_deref().and_then(|terms| terms.parse().ok()),
@@ -64,7 +65,7 @@ impl FileSession {
         }
     }
 
-    /// Refuses a line that cannot be kept and would deliver something now, if its file waits for an approval.
+    /// If the file needs an approval, refuses a line that cannot be queued and would deliver something immediately.
     pub(super) async fn expect_no_approval(&self, line: &PlannedLine) -> Result<(), EngineError> {
         let delivers = line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && LineStop::of(line).is_none();
         if !self.mark.needs_approval || !delivers || (line.may_be_stopped && self.is_cancelled(&line.names).await?) {

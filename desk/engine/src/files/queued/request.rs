@@ -1,4 +1,4 @@
-//! The instruction that a line becomes.
+//! Builds the request for a queued instruction from a file line.
 
 use flaws::{Flaw, is_planted};
 use ledger::{LogTime, SettlementReference};
@@ -19,7 +19,8 @@ use crate::model::record::{OfferReference, SettlementStatus};
 use crate::model::request::{KeptAction, KeptRequest};
 
 impl FileSession {
-    /// Whether a new line with this plan would be kept. The others are steps on the ledger, or only ask.
+    /// Whether a new line with this plan would be queued. Only payments, issues and trades can be; other lines are
+    /// single ledger steps or queries.
     pub(in crate::files) fn is_keepable(&self, plan: &LinePlan, due: LineDue) -> bool {
         let is_of_kind = match &plan.work {
             LineWork::Instruct(it) => matches!(it.action, InstructionAction::Pay | InstructionAction::Issue),
@@ -29,13 +30,13 @@ impl FileSession {
         is_of_kind && (self.keeping == Keeping::Asked || (self.keeping == Keeping::ForApproval && due != LineDue::Held))
     }
 
-    /// What a line may leave to an amendment in its file.
+    /// Returns the line's optional terms, which an amendment in the same file can inherit.
     pub(in crate::files) fn row_options(&self, line: &PlannedLine) -> Option<RowOptions> {
         let plan = line.plan.as_ref().ok().filter(|plan| self.traits.has_amendments && !plan.legs.is_empty())?;
         self.stated_terms(line, plan).ok().map(RowOptions::of)
     }
 
-    /// With what the file's earlier amendments state.
+    /// Returns the terms that the line states, completed with those of the file's earlier amendments.
     pub(super) fn stated_terms(&self, line: &PlannedLine, plan: &LinePlan) -> Result<StatedTerms, Problem> {
         let day = |field, day: Option<CalendarDay>| {
             day.map(|day| parsed::<SettlementDate>(field, &day.to_string())).transpose()
@@ -55,7 +56,7 @@ impl FileSession {
         }))
     }
 
-    /// What a line has to keep that is not kept yet.
+    /// Builds the request for the part of the line that is not queued yet, if any.
     pub(super) async fn new_request(&self, line: &PlannedLine) -> Result<Option<KeptRequest>, EngineError> {
         let is_new = |party| line.known.iter().all(|(known, _)| *known != party);
         let names: Vec<_> = line.names.iter().filter(|name| is_new(name.party)).collect();
@@ -83,7 +84,7 @@ impl FileSession {
             _ => KeptAction::Pay,
         };
         if action == KeptAction::Pay && own.has_common_id && !self.dry_run {
-            // by which a receipt finds it
+            // Record the trade reference, which a receipt uses to find the delivery.
             self.runner.journal.set_trade(own.party, own.own().clone(), own.trade.clone()).await?;
         }
         let [deliver, receive] = amounts;
@@ -108,7 +109,7 @@ impl FileSession {
         let journal = &self.runner.journal;
         for (index, name) in line.names.iter().enumerate() {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            // a line releases only what its own party has held
+            // A line releases only its own party's hold.
             let is_stopped = line.may_be_stopped
                 && (journal.is_cancelled(name.id()).await? || (index > 0 && journal.is_unreleased(name.id()).await?));
             // an open offer belongs to an instruction that another desk has queued, so a hold has to reach that desk
@@ -156,7 +157,8 @@ impl FileSession {
     }
 }
 
-/// What both sides of a trade know it by. If each names the other's reference, that is the first of the two.
+/// Returns the reference that both sides of a trade share. If each side names the other's reference, this is the one
+/// that sorts first.
 fn common_reference(line: &PlannedLine, plan: &LinePlan) -> Option<SettlementReference> {
     let (LineWork::Trade(sides), Some(name)) = (&plan.work, line.names.first()) else { return None };
     if name.has_common_id {

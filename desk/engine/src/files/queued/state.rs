@@ -1,4 +1,4 @@
-//! What a line's report says of its kept instruction.
+//! Adds the state of a queued instruction to a line's report.
 
 use ledger::Party;
 use proto::Problem;
@@ -11,7 +11,8 @@ use crate::model::position::ReaderPosition;
 use crate::model::request::{KeptAction, KeptChange};
 
 impl FileSession {
-    /// Gives a report the present state. `changes` are those that a dry run has found. Returns whether the state is final.
+    /// Adds the instruction's current state to `report`, and returns whether that state is final. `changes` are the
+    /// changes that a dry run would make.
     pub(super) async fn describe(
         &self,
         party: Party,
@@ -73,7 +74,7 @@ impl FileSession {
         Ok(is_final)
     }
 
-    /// For a line that fails.
+    /// Adds the unchanged queued instruction to the report of a failed line.
     pub(super) async fn describe_unchanged(
         &self,
         party: Party,
@@ -121,7 +122,7 @@ pub(super) const fn outcome_of(status: KeptStatus) -> KeptOutcome {
     KeptOutcome { status, is_matched: None, is_counterpartys: false }
 }
 
-/// `None` if it has settled.
+/// Maps an instruction's state to its status in a report. Returns `None` if the instruction has settled.
 const fn status_of(state: KeptState) -> Option<KeptStatus> {
     Some(match state {
         KeptState::AwaitingApproval => KeptStatus::AwaitingApproval,

@@ -1,4 +1,4 @@
-//! Whether the ledger continues the history that the journal has. What cannot be checked is never taken for that.
+//! Checks whether the ledger's history extends the journal's. Continuity that cannot be verified is never assumed.
 
 use client::continuity::contains_log;
 use client::{Client, Consistency, Update, Watch};
@@ -9,36 +9,38 @@ use proto::{Problem, ProblemKind};
 use crate::history::journal::{ClusterLife, HistoryPoint};
 use crate::model::record::SettlementRecord;
 
-/// Outputs in a page of holdings, and the pages of each party that are searched for an output of the last event.
+/// The number of outputs per page of holdings. Up to `PAGES_MAX` pages per party are searched for an output of the
+/// journal's last event.
 const PAGE_OUTPUTS: u32 = 1_000;
 const PAGES_MAX: usize = 100;
 
 /// How the ledger relates to the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LedgerContinuity {
-    /// It has the journal's head.
+    /// The ledger's history contains the journal's head.
     Head,
-    /// It has all transactions of that head, but its batches after the last event may have other numbers.
+    /// The ledger has all transactions of the journal's head, but its batches after the last event may be numbered
+    /// differently.
     Transactions,
-    /// It has the journal's last event. What came after that may have been undone.
+    /// The ledger has the journal's last event. Later transactions may have been rolled back.
     Events,
-    /// It has pruned what would tell.
+    /// The ledger has pruned the history that the check needs.
     Unchecked,
-    /// It has another history.
+    /// The ledger's history differs from the journal's.
     Other,
 }
 
-/// What the journal has of the ledger.
+/// The journal's last head and last event, which are compared with the ledger.
 #[derive(Debug)]
 pub(super) struct JournalEnd {
     pub(super) head: Option<Head>,
     pub(super) last: Option<SettlementRecord>,
-    /// Whether it has followed this very life of the cluster, if that is known.
+    /// Whether the journal followed the cluster's current incarnation, if that is known.
     pub(super) is_same_life: Option<bool>,
 }
 
 pub(super) async fn life_of(client: &Client) -> Result<ClusterLife, Problem> {
-    // fails if the nodes have another ledger than the client expects
+    // Fails if the nodes serve a different ledger than the client expects.
     let cluster = client.fetch_cluster().await?;
     Ok(ClusterLife {
         cluster: cluster.identity.cluster,
@@ -53,7 +55,7 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
         if known.cluster != newest.cluster || known.size > newest.size {
             return Ok(LedgerContinuity::Other);
         }
-        // also within one life, because all disks of a cluster may have been put back
+        // Checked even within one incarnation, because all disks of a cluster may have been rolled back.
         match contains_log(client, newest, known.size, &known.log_root).await? {
             Some(false) => return Ok(LedgerContinuity::Other),
             Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::Head),
@@ -86,7 +88,8 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
     }
 }
 
-/// Whether the ledger's memory of references has the event, at the same place and time; `None` if it may have forgotten it.
+/// Whether the ledger's retained references include the event, with the same log position and time. Returns `None` if
+/// the reference may have been pruned.
 async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
     let is_readable = || record.parties().into_iter().any(|party| client.can_read_for(&party));
@@ -97,14 +100,14 @@ async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<
     let is_remembered = status.found.iter().chain(&status.ended).any(|(event, head)| {
         (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
     });
-    // a record from the ledger's state has no time of its own
+    // A record that was built from the ledger's state has no exact time.
     let is_own_reference = *given_to == record.event && record.batch > 0;
     // the read itself may have revealed that a party is blocked
     let would_know = is_readable() && status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
     Ok((is_remembered || would_know).then_some(is_remembered))
 }
 
-/// Whether an output of the event's transaction is live, at the same place in the order. The state is never pruned.
+/// Whether the event's transaction has an unspent output with the same log position. Unspent outputs are never pruned.
 async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
     for party in record.parties().into_iter().filter(|party| client.can_read_for(party)) {
         let mut after = None;
@@ -123,7 +126,7 @@ async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<boo
     Ok(false)
 }
 
-/// Where the history begins that the ledger keeps.
+/// Returns the point at which the ledger's retained history starts.
 pub(crate) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Problem> {
     let mut batch = 1;
     loop {

@@ -1,6 +1,7 @@
-//! After a gap, takes what is open from the ledger's state, which is never pruned.
+//! Recovers the open proposals after a journal gap from the ledger's state, which is never pruned.
 //!
-//! The state is newer than the events that the journal has yet to read. So it is asked only about what those events will not tell.
+//! The state is newer than the events that the journal has yet to read, so the state is used only for facts that those
+//! events will not supply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +17,8 @@ use super::{Interruption, journal_failed};
 use crate::history::journal::{HistoryPoint, Journal};
 use crate::model::record::{EventTime, SettlementRecord, SettlementStatus, first_position_of};
 
-/// Adds the proposals of these parties that were made before `gap_end` and are still open, and closes those that have ended before
-/// `next_batch`, from which the journal goes on reading.
+/// Adds the proposals of these parties that were made before `gap_end` and are still open. Closes the proposals that
+/// ended before `next_batch`, where the journal resumes.
 pub(super) async fn reconcile(
     client: &Client,
     journal: &Journal,
@@ -65,7 +66,7 @@ pub(super) async fn reconcile(
     journal.adopt(adopted, read_by).await.map_err(journal_failed)
 }
 
-/// Anybody can make hundreds of proposals to a party, so they are not looked up one after another.
+/// Runs lookups concurrently, because anybody can make hundreds of proposals to a party.
 fn concurrently<'a, T: Send + 'a>(
     lookups: Vec<BoxFuture<'a, Result<T, Problem>>>,
 ) -> BoxFuture<'a, Result<Vec<T>, Problem>> {
@@ -88,7 +89,7 @@ async fn all_open(client: &Client, parties: &BTreeSet<Party>) -> Result<BTreeMap
     Ok(open)
 }
 
-/// The event that has ended a proposal, if the ledger remembers its reference.
+/// Returns the event that ended a proposal, if the ledger still retains the proposal's reference.
 async fn remembered_end(
     client: &Client,
     record: &SettlementRecord,
@@ -99,12 +100,13 @@ async fn remembered_end(
     Ok(ended.filter(|(event, _)| event.terms == record.terms))
 }
 
-/// Whether nothing of the record stays locked after the event.
+/// Whether the event releases all of the record's allocations.
 fn ends_whole(event: &SettlementEvent, record: &SettlementRecord) -> bool {
     event.kind == EventKind::Settled || record.allocations.iter().all(|known| event.allocations.contains(known))
 }
 
-/// The record without the allocations whose end no coming event reports; `None` if that changes nothing.
+/// Removes the allocations that have ended and that no upcoming event will report. Returns `None` if the record is
+/// unchanged.
 async fn without_ended(
     client: &Client,
     mut record: SettlementRecord,
@@ -112,7 +114,8 @@ async fn without_ended(
     next_batch: u64,
 ) -> Result<Option<SettlementRecord>, Problem> {
     let Some(terms) = record.terms else { return Ok(None) };
-    // in this order, so that what ends in between is found in one of them
+    // Read the proposal before the status, so that an allocation that ends between the two reads appears in one of
+    // them.
     let live = client.proposal(&terms, Consistency::Linearizable).await?;
     let (end, ended_by) = match client.terms_status(&terms, Consistency::Linearizable).await? {
         TermsStatus::Settled(by) => (EventKind::Settled, Some(by)),
@@ -135,7 +138,7 @@ async fn without_ended(
             || coming.iter().any(|event| event.kind == EventKind::Settled || event.allocations.contains(known))
     });
     if record.allocations.is_empty() {
-        // a coming event is about funds that were locked later, and tells nothing of these
+        // An upcoming event concerns funds that were locked later, and says nothing about these allocations.
         let (event, transaction) =
             ended_by.filter(|_| coming.is_empty()).map_or((EventKind::Proposed, record.transaction), |by| (end, by));
         record = SettlementRecord { event, transaction, batch: 0, time: gap_end.time, ..record };
@@ -143,7 +146,7 @@ async fn without_ended(
     Ok((record.allocations.len() < before).then_some(record))
 }
 
-/// The record with the allocations that were locked to its terms in a gap; `None` if that changes nothing.
+/// Adds the allocations that were locked to the record's terms during a gap. Returns `None` if the record is unchanged.
 fn with_missing(mut record: SettlementRecord, proposal: &Proposal) -> Option<SettlementRecord> {
     let locked = proposal.allocations.iter().filter_map(allocation_of);
     let missing: Vec<_> = locked.filter(|locked| !record.allocations.contains(locked)).collect();
@@ -152,7 +155,7 @@ fn with_missing(mut record: SettlementRecord, proposal: &Proposal) -> Option<Set
     is_changed.then_some(record)
 }
 
-/// The record of a proposal as of its last allocation: with the event of that, if the ledger still has it.
+/// Builds the record of a proposal as of its last allocation, from that allocation's event if the ledger still has it.
 async fn record_of(
     client: &Client,
     proposal: &Proposal,

@@ -1,7 +1,7 @@
-//! What the follower does before it reads from a node: checks that the ledger continues the journal, notes what the journal lacks,
-//! and reads the past of parties that were added.
+//! Prepares the follower to read from a node: verifies that the ledger extends the journal, records the journal's gaps,
+//! and backfills the history of added parties.
 //!
-//! Every step may be repeated. The last one notes the parties and the cluster, so a crash before it loses nothing.
+//! Every step is idempotent. The last step records the parties and the cluster, so a crash before it loses nothing.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -21,16 +21,16 @@ use crate::history::journal::{ClusterLife, FollowedLedger, GapCause, HistoryPoin
 
 type EventBatches = BoxStream<'static, Result<BatchEvents, Problem>>;
 
-/// The events that follow those of the journal.
+/// The stream of events that starts where the journal ends.
 pub(super) struct Resumption {
     pub(super) events: EventBatches,
-    /// The batch with which they begin.
+    /// The first batch of `events`.
     pub(super) next_batch: u64,
     pub(super) life: ClusterLife,
 }
 
 impl Follower {
-    /// Brings the journal to where it can take the next events of these parties.
+    /// Prepares the journal for the next events of `parties`, and opens the stream of those events.
     pub(super) async fn resume(
         &self,
         followed: &mut FollowedLedger,
@@ -49,7 +49,7 @@ impl Follower {
             );
             self.journal.note_lapse(party, next).await.map_err(journal_failed)?;
         }
-        // when the current keys of such a party arrive, the journal needs its whole history
+        // Once the current keys of an unreadable party arrive, the journal will need the party's whole history.
         for party in unreadable.into_iter().filter(|party| self.names.is_own(party)) {
             self.names.note_unfollowed(&party);
             if self.journal.lapse_of(party).await.map_err(journal_failed)?.is_none() {
@@ -65,7 +65,7 @@ impl Follower {
         if parties.is_empty() {
             (followed.head, next) = (Some(newest), HistoryPoint::after_head(&newest));
         }
-        // both streams are opened first, because pruning goes on meanwhile
+        // Open both streams first, because pruning continues in the meantime.
         let (events, mut kept) = self.kept_events(next.batch, &parties).await?;
         let (next_batch, added) = (next.batch.max(kept.batch), &parties - &followed.parties);
         let mut past = None;
@@ -94,7 +94,8 @@ impl Follower {
         Ok(Resumption { events, next_batch, life })
     }
 
-    /// The point up to which the journal's history is the ledger's. Fails if the ledger may lack an event of the journal.
+    /// Returns the point up to which the journal's history matches the ledger's. Fails if the ledger may be missing an
+    /// event of the journal.
     async fn verified_end(
         &self,
         followed: &mut FollowedLedger,
@@ -130,7 +131,7 @@ impl Follower {
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
         let point = point.or(end.last.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
-        // an earlier program has not noted the cluster
+        // Earlier releases did not record the cluster.
         let is_first_start =
             before.is_none() && matches!(continuity, LedgerContinuity::Head | LedgerContinuity::Transactions);
         // a cluster that has just been formed may have had neither incarnation nor keys
@@ -141,9 +142,10 @@ impl Follower {
         Ok(point)
     }
 
-    /// The events of parties from a batch on. If that is pruned, they begin with the kept history, and the point says where that is.
+    /// Opens the event stream of `parties` at batch `from`. If that batch was pruned, the stream starts with the
+    /// retained history, at the returned point.
     async fn kept_events(&self, from: u64, parties: &BTreeSet<Party>) -> Result<(EventBatches, HistoryPoint), Problem> {
-        // no party would mean all of them
+        // An empty list would select all parties.
         let watched: Vec<Party> = parties.iter().copied().chain(parties.is_empty().then_some(self.nobody)).collect();
         let mut kept = HistoryPoint::BEGINNING;
         loop {
@@ -155,7 +157,7 @@ impl Follower {
         }
     }
 
-    /// What the journal will lack once it goes on from `next`, or from where the kept history begins.
+    /// Computes the gaps that the journal will have once it resumes at `next`, or at the start of the retained history.
     async fn gaps_at(
         &self,
         followed: &FollowedLedger,
@@ -178,7 +180,7 @@ impl Follower {
         let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
         let mut gaps = vec![gap(cause, next, kept, parties.clone())];
         gaps.push(match self.is_verified() {
-            // a key that the desk has just made has no past, and a party that signs elsewhere is followed from now on
+            // A newly generated key has no history, and a party that signs elsewhere is followed only from now on.
             true => gap(GapCause::AddedParty, beginning, next, keyless(&added)),
             false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
             false => gap(GapCause::AddedParty, beginning, pruned_end, added),
@@ -191,7 +193,7 @@ impl Follower {
         Ok(gaps)
     }
 
-    /// Reads what a party has done while the desk had no pass of it.
+    /// Backfills a party's events from the period in which the desk had no read credential for the party.
     async fn read_lapse(&self, party: Party, from: HistoryPoint, until: HistoryPoint) -> Result<(), Interruption> {
         if from.sequence >= until.sequence || from.batch >= until.batch {
             return Ok(());
@@ -206,7 +208,8 @@ impl Follower {
         self.read_past(events, missed).await
     }
 
-    /// Adds the events up to the end of `passed`. If there are any, notes that readers may have passed them.
+    /// Backfills the events up to the end of `gap`. If there are any, records the gap, because readers may already have
+    /// moved past them.
     async fn read_past(&self, events: EventBatches, passed: JournalGap) -> Result<(), Interruption> {
         let (until, mut passed) = (passed.until.batch, Some(passed));
         tracing::info!(until, "reading the history of newly added parties");

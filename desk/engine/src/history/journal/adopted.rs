@@ -1,7 +1,7 @@
-//! Proposals that the journal has from the ledger's state, because it lacks their events.
+//! Adopted proposals, which the journal imports from the ledger's state because their events are missing.
 //!
-//! The state has no references. But the nonce of terms that a desk or wallet has proposed is a hash of the proposer's reference, so
-//! whoever asks with that reference supplies it.
+//! The ledger's state has no references. However, the nonce of terms that a desk or wallet proposed is a hash of the
+//! proposer's reference, so the first query with that reference recovers it.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +16,7 @@ use crate::base::sqlite::{decoded, integer};
 use crate::model::record::SettlementRecord;
 
 impl Journal {
-    /// Adds open proposals whose terms the journal does not have. The ledger's state was read by this batch.
+    /// Imports open proposals whose terms are not in the journal. The ledger's state was read no later than `batch`.
     pub(crate) async fn adopt(&self, records: Vec<SettlementRecord>, batch: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
@@ -27,13 +27,13 @@ impl Journal {
         self.run_unverified(write).await.map(|()| _ = self.adoptions.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Changes when [`Self::adopt`] has run.
+    /// Returns how many times [`Self::adopt`] has run.
     pub(crate) fn adoptions(&self) -> u64 {
         self.adoptions.load(Ordering::Relaxed)
     }
 
-    /// Notes what the ledger's state says of settlements. One that has ended gets an event of its own, at a free position before
-    /// `gap_end`. Of the others, the last record is replaced.
+    /// Corrects settlement records from the ledger's state. A settlement that has ended gets a new event, at a free
+    /// position before `gap_end`. For any other settlement, the last record is replaced.
     pub(crate) async fn correct(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let (transaction, mut free) = (tables.connection.unchecked_transaction()?, gap_end.saturating_sub(1));
@@ -61,7 +61,7 @@ impl Journal {
             .await
     }
 
-    /// As [`Self::of_terms`], for the follower.
+    /// Like [`Self::find_by_terms`], but works before the journal is verified. Used by the follower.
     pub(crate) async fn last_of_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
         self.run_unverified(move |tables| tables.of_terms(&terms)).await
     }
@@ -69,12 +69,12 @@ impl Journal {
 
 impl JournalTables<'_> {
     fn adopt(&self, mut record: SettlementRecord) -> Result<()> {
-        // one transaction may have made several proposals, whose numbers are not known
+        // One transaction may have made several proposals, whose event indexes are unknown.
         while self.at(record.position)?.is_some() {
             record.position += 1;
         }
         let (position, terms) = (integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
-        // its own time may be only a bound, and the column must not run backwards
+        // The record's time may be only an upper bound, and the `time` column must never decrease.
         let query = "SELECT time FROM events WHERE position < ? ORDER BY position DESC LIMIT 1";
         let time = match record.is_from_state() {
             true => self.connection.query_row(query, [position], |row| row.get(0)).optional()?.unwrap_or(0),
@@ -93,7 +93,8 @@ impl JournalTables<'_> {
         Ok(())
     }
 
-    /// Gives a reference to the adopted proposal that the party has made under it. Returns whether there is one.
+    /// Attaches `reference` to the adopted proposal that `party` made under that reference. Returns whether such a
+    /// proposal exists.
     pub(super) fn name_adopted(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
         if !self.has_unnamed.load(Ordering::Relaxed) {
             return Ok(false);
@@ -115,7 +116,7 @@ impl JournalTables<'_> {
         transaction.commit().map(|()| true)
     }
 
-    /// The same for all parties.
+    /// Attaches `reference` to the adopted proposals that any party made under that reference.
     pub(super) fn name_all_adopted(&self, reference: &SettlementReference) -> Result<()> {
         if !self.has_unnamed.load(Ordering::Relaxed) {
             return Ok(());

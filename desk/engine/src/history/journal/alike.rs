@@ -1,6 +1,7 @@
-//! Lets a stored reference be found by its plain form too, so that one which looks like it is not new.
+//! Indexes each stored reference under its normalised form too, so that a reference that looks identical is not treated
+//! as new.
 //!
-//! Such a reference has a second row in `given` or `forgotten`. So a look-up stays one query.
+//! The normalised form is an alias row in the table `given` or `forgotten`, so a lookup needs only one query.
 
 use client::plain_text;
 use ledger::{Party, SettlementReference};
@@ -11,7 +12,7 @@ use crate::model::marker::MARKER_PREFIX;
 use crate::model::record::{OfferReference, SettlementRecord};
 
 impl JournalTables<'_> {
-    /// Notes that a party has given a reference to the event at this position.
+    /// Records that a party used a reference for the event at `position`.
     pub(super) fn add_given(&self, party: &Party, reference: &SettlementReference, position: i64) -> Result<()> {
         let mut insert = self.connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
         let row = params![reference.as_str(), party.as_bytes(), position];
@@ -26,7 +27,7 @@ impl JournalTables<'_> {
         Ok(())
     }
 
-    /// Whether the row of this reference leads to one that only looks like it, or to an offer.
+    /// Whether the row of this reference is an alias, which points to a look-alike reference or to an offer.
     fn is_second_row(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
         let record: Option<SettlementRecord> = self.one(query, params![reference.as_str(), party.as_bytes()])?;
@@ -37,12 +38,12 @@ impl JournalTables<'_> {
     }
 }
 
-/// The plain form of a stored reference, if that is another text.
+/// Returns the normalised form of a reference, if it differs from the reference.
 pub(super) fn other_form(reference: &str) -> Option<String> {
     Some(plain_text(reference)).filter(|plain| plain != reference && !plain.is_empty()).map(Into::into)
 }
 
-/// Adds the second rows to a journal of format 1. It may be repeated.
+/// Adds the alias rows to a journal of format 1. Idempotent.
 pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
     for (table, value) in [("given", "position"), ("forgotten", "sent")] {
         let mut unusual = connection.prepare(&format!(
@@ -51,7 +52,7 @@ pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
         let mut copy = connection.prepare(&format!(
             "INSERT OR IGNORE INTO {table} SELECT ?, party, {value} FROM {table} WHERE reference = ?"
         ))?;
-        // a row that is added meanwhile is plain, so it does not matter whether it is read
+        // Rows that this loop inserts are already normalised, so it does not matter whether the query returns them.
         for reference in unusual.query_map([], |row| row.get::<_, String>(0))? {
             let reference = reference?;
             if let Some(plain) = other_form(&reference) {

@@ -1,4 +1,4 @@
-//! The journal's file: how it is made, opened, brought to the newest format and set aside, and what to do if that fails.
+//! Creates, opens, migrates and sets aside the journal file, and explains how to recover from failures.
 
 use std::path::Path;
 use std::sync::PoisonError;
@@ -14,7 +14,7 @@ use crate::base::error::DeskFault;
 use crate::base::sqlite::{Database, Schema, format_of, in_transaction, is_locked, rename};
 use crate::model::record::time_text;
 
-/// Its name in the data directory.
+/// The journal's file name in the data directory.
 pub(crate) const FILE: &str = "journal.sqlite";
 
 const AFTER_DAMAGE: &str =
@@ -22,7 +22,8 @@ const AFTER_DAMAGE: &str =
 
 const SCHEMA: Schema = Schema { name: "journal", migrations: &[TABLES_1, TABLES_2], explain };
 
-/// Opens the journal, and makes it if there is none. With `set_aside_at`, an existing one is renamed after that time.
+/// Opens the journal, creating it if necessary. With `set_aside_at`, an existing journal is first renamed with that
+/// timestamp.
 pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTime>) -> Result<Database, DeskFault> {
     if let Some(now) = set_aside_at.filter(|_| disk.exists(path)) {
         let aside = path.with_extension(format!("until-{}.sqlite", time_text(now).replace(':', "-")));
@@ -43,7 +44,7 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
         }
         1 => {
             alike::add_second_rows(connection)?;
-            // its outbox and the positions that it has given out are of its own history
+            // The outbox of a format 1 journal, and the cursors that it has issued, belong to its own history.
             connection.execute("UPDATE origin SET is_outbox_own = 1, plain_until = ?", [i64::MAX]).map(drop)
         }
         _ => Ok(()),
@@ -52,7 +53,8 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
     Ok(database)
 }
 
-/// Makes the tables under another name, so that a crash never leaves a journal without them.
+/// Creates the journal under a temporary name and then renames it, so that a crash never leaves a journal without
+/// tables.
 fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
     let new = path.with_extension("new.sqlite");
     let fill = || {
@@ -69,14 +71,14 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
     rename(disk, &new, path)
 }
 
-/// Moves the last changes from the write-ahead log into the file itself, as far as no other program still reads the old pages.
+/// Checkpoints the write-ahead log into the database file, as far as readers in other processes allow.
 pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
     connection.busy_timeout(Duration::ZERO)?;
     let done = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
     connection.busy_timeout(LOCK_TIMEOUT).and(done)
 }
 
-/// A fault with what to do about it. Only damage is worth a new journal.
+/// Formats an SQLite error with advice for the operator. A new journal is suggested only for corruption.
 pub(super) fn explain(fault: &rusqlite::Error) -> String {
     let is_one_of = |codes: &[ErrorCode]| fault.sqlite_error_code().is_some_and(|code| codes.contains(&code));
     let advice = if is_locked(fault) {

@@ -1,4 +1,4 @@
-//! The parties that a journal has followed, for a desk that does not remember their names yet.
+//! Reads the parties that an existing journal has followed, for a desk that has not stored their name bindings yet.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use rusqlite::OptionalExtension;
 use crate::base::disk::DeskDisk;
 use crate::base::sqlite::decoded;
 
-/// Reads them without changing the journal, which must not be open.
+/// Reads the followed parties without modifying the journal, which must not be open.
 pub(crate) fn former_parties(disk: &dyn DeskDisk, path: &Path) -> rusqlite::Result<BTreeSet<Party>> {
     if !disk.exists(path) {
         return Ok(BTreeSet::new());

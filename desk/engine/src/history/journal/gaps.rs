@@ -1,4 +1,4 @@
-//! What the journal lacks: the parts of the ledger's history that it has not read, and for whom.
+//! Journal gaps: the ranges of the ledger's history that the journal has not read, and the parties affected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::model::record::{SettlementRecord, first_position_of};
 /// A point in the ledger's history, between two transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct HistoryPoint {
-    /// The first batch that may have something after it.
+    /// The first batch that may contain a transaction after this point.
     pub batch: u64,
-    /// The first transaction after it.
+    /// The log position of the first transaction after this point.
     pub sequence: Sequence,
-    /// Nothing before it has a later log time, and nothing after it an earlier one.
+    /// A log time between the transactions before this point and those after it, inclusive.
     pub time: LogTime,
 }
 
@@ -39,7 +39,7 @@ impl HistoryPoint {
         Self { batch: record.batch.max(1), sequence: record.sequence().plus(1), time: record.time }
     }
 
-    /// No event after it has a smaller position.
+    /// Returns a lower bound on the position of any event after this point.
     pub const fn position(&self) -> u64 {
         first_position_of(self.sequence)
     }
@@ -65,7 +65,7 @@ pub enum GapCause {
 }
 
 impl GapCause {
-    /// The cause as a part of a sentence.
+    /// Describes the cause as a clause for use in a message.
     pub const fn words(self) -> &'static str {
         match self {
             Self::NewJournal => "the ledger had pruned them when this journal was created",
@@ -81,16 +81,17 @@ impl GapCause {
     }
 }
 
-/// A part of the ledger's history whose events the journal may lack. The encoding is part of the journal's format.
+/// A range of the ledger's history whose events may be missing from the journal. The encoding is part of the journal's
+/// format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct JournalGap {
-    /// Where it begins.
+    /// The start of the gap.
     pub from: HistoryPoint,
-    /// Where it ends.
+    /// The end of the gap.
     pub until: HistoryPoint,
-    /// Why it is there.
+    /// Why the gap exists.
     pub cause: GapCause,
-    /// Whose events it may lack.
+    /// The parties whose events may be missing.
     pub parties: BTreeSet<Party>,
 }
 
@@ -102,7 +103,7 @@ impl JournalGap {
 }
 
 impl Journal {
-    /// What the journal lacks, in the order of the beginnings. A gap is here before the journal has an event after it.
+    /// Returns the journal's gaps, sorted by start. A gap is listed before the journal has any event after the gap.
     pub fn gaps(&self) -> Arc<Vec<JournalGap>> {
         Arc::clone(&self.gaps.borrow())
     }
@@ -111,21 +112,19 @@ impl Journal {
         self.change_gaps(move |tables| tables.add_gap(&gap)).await
     }
 
-    /// Notes from where on a party is not followed, because its pass has ended. The note is a gap without a length.
+    /// Records, as a zero-length gap, the point from which a party is not followed because its read credential is no
+    /// longer valid.
     pub(crate) async fn note_lapse(&self, party: Party, at: HistoryPoint) -> Result<(), Problem> {
         self.add_gap(JournalGap { from: at, until: at, cause: GapCause::AddedPast, parties: [party].into() }).await
     }
 
-    /// A point up to which the journal had followed a party, when a pass of it ended.
+    /// Returns the point up to which the journal had followed a party when its read credential lapsed.
     pub(crate) async fn lapse_of(&self, party: Party) -> Result<Option<HistoryPoint>, Problem> {
         let is_lapse = move |row: &JournalGap| row.from == row.until && row.parties.contains(&party);
         self.run_unverified(move |tables| Ok(tables.gap_rows()?.into_iter().rfind(is_lapse).map(|row| row.from))).await
     }
 
-    /// Takes the operator's word that the earlier program which kept the journal missed nothing.
-    ///
-    /// # Errors
-    /// If the journal cannot be written.
+    /// Accepts the operator's assertion that the earlier release that wrote the journal missed no events.
     pub async fn vouch_for_past(&self) -> Result<(), Problem> {
         self.change_gaps(|tables| {
             let mut unrecorded = tables.gaps()?.into_iter().filter(|gap| gap.cause == GapCause::NotRecorded);
@@ -134,7 +133,7 @@ impl Journal {
         .await
     }
 
-    /// Runs a job that may change the gaps. They are published before any later job runs.
+    /// Runs a job that may change the gaps, and publishes the new gaps before any later job runs.
     pub(super) async fn change_gaps(
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> Result<()> + Send + 'static,
@@ -160,7 +159,7 @@ impl JournalTables<'_> {
         Ok(gaps)
     }
 
-    /// Replaces the same gap with an earlier end, which an interrupted start has left.
+    /// Inserts a gap, replacing any shorter version of the same gap that an interrupted startup left behind.
     pub(super) fn add_gap(&self, gap: &JournalGap) -> Result<()> {
         let name = canonical_bytes(&(gap.from.sequence, gap.cause, &gap.parties));
         let row = (blake3::hash(&name).as_bytes().to_vec(), canonical_bytes(gap));

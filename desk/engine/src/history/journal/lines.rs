@@ -1,4 +1,5 @@
-//! What lines of files have said, and the ledger has no place for: holds, cancellations, and whose a settlement is.
+//! Stores facts from file lines that the ledger cannot record: holds, cancellations, and the instruction that a
+//! settlement belongs to.
 
 use ledger::{NoteId, Party, SettlementReference};
 use proto::Problem;
@@ -7,11 +8,12 @@ use rusqlite::{params, params_from_iter};
 
 use super::Journal;
 
-/// Results of one query at most.
+/// The maximum number of references that one query returns.
 const REFERENCES_MAX: usize = 100;
 
 impl Journal {
-    /// Notes that a proposal may be made again, as long as the party has given it no more references than these.
+    /// Records that a proposal is on hold. It may be proposed again as long as its number of releases still equals
+    /// `release_count`.
     pub(crate) async fn set_held(&self, proposal: NoteId, references: u32) -> Result<(), Problem> {
         self.run(move |tables| {
             let mut insert = tables.connection.prepare_cached("INSERT OR IGNORE INTO held VALUES (?, ?)")?;
@@ -44,7 +46,7 @@ impl Journal {
         .await
     }
 
-    /// Notes that a party has stopped these references for now, or has released them.
+    /// Records that a party has held or postponed these references, or has released them.
     pub(crate) async fn set_unreleased(&self, references: [NoteId; 2], is_stopped: bool) -> Result<(), Problem> {
         self.run(move |tables| {
             let statement = match is_stopped {
@@ -70,7 +72,8 @@ impl Journal {
         self.run(|tables| tables.connection.prepare_cached(query)?.exists([])).await
     }
 
-    /// The party's instruction that the settlement of a giver's reference was confirmed to. If there is none, it becomes `new`.
+    /// Returns the instruction of `party` that has claimed the settlement with `reference_owner`'s reference. If there
+    /// is none, `new_claimant` claims the settlement.
     pub(crate) async fn claim(
         &self,
         [party, giver]: [Party; 2],
@@ -90,7 +93,7 @@ impl Journal {
         Ok(self.references(query, vec![party, giver], reference).await?.pop())
     }
 
-    /// The giver's references that were confirmed to an instruction of the party.
+    /// Returns the references of `reference_owner` whose settlements an instruction of `party` has claimed.
     pub(crate) async fn claimed_by(
         &self,
         [party, giver]: [Party; 2],
@@ -117,7 +120,7 @@ impl Journal {
         self.run(|tables| tables.connection.prepare_cached("SELECT 1 FROM deliveries")?.exists([])).await
     }
 
-    /// The trade that a delivery has named, if it was sent to this desk.
+    /// Returns a delivery's trade reference, if the delivery was sent to this desk.
     pub(crate) async fn trade_of(
         &self,
         party: Party,

@@ -1,4 +1,4 @@
-//! The names of the journal's markers, in memory, so that a payment without any needs no query.
+//! An in-memory index of the names of the journal's markers, so that a payment without markers needs no database query.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ pub(crate) struct MarkerIndex(Mutex<Markers>);
 #[derive(Debug)]
 struct Markers {
     names: BTreeMap<Party, BTreeSet<[u8; NAME_BYTES]>>,
-    /// The same names, in the order in which they were added.
+    /// Each party's marker names, in insertion order.
     in_order: BTreeMap<Party, Vec<[u8; NAME_BYTES]>>,
     added_at: Instant,
 }
@@ -45,12 +45,12 @@ impl MarkerIndex {
         self.lock().names.get(party).is_some_and(|names| names.contains(name))
     }
 
-    /// A party's markers by index. New ones come last.
+    /// Returns a party's marker at `index`, in insertion order.
     pub(crate) fn nth(&self, party: &Party, index: usize) -> Option<[u8; NAME_BYTES]> {
         self.lock().in_order.get(party)?.get(index).copied()
     }
 
-    /// Every marker in the journal had committed by then.
+    /// Returns when the last marker was added. Every marker in the journal had committed by that time.
     pub(crate) fn added_at(&self) -> Instant {
         self.lock().added_at
     }

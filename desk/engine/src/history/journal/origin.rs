@@ -1,4 +1,4 @@
-//! Which history the journal is of: the ledger's incarnation, and what follows from a change of it.
+//! Records which incarnation of the ledger the journal belongs to, and handles a change of incarnation.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +12,19 @@ use super::Journal;
 use super::tables::{FollowedLedger, JournalTables};
 use crate::base::sqlite::integer;
 
-/// What tells one life of a cluster from another. The encoding is part of the journal's format.
+/// Identifies one incarnation of a cluster. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ClusterLife {
     pub(crate) cluster: ClusterId,
-    /// `None` before protocol 6.
+    /// The incarnation id, or `None` before protocol 6.
     pub(crate) incarnation: Option<[u8; 16]>,
-    /// The numbers and keys of the members. A restored or new cluster has none of the old ones.
+    /// The members' node ids and keys. A restored or new cluster shares none with its predecessor.
     pub(crate) members: BTreeSet<(u64, Party)>,
 }
 
 impl ClusterLife {
-    /// Whether both are known to be one life. `None` if neither incarnations nor members tell.
+    /// Whether both describe the same incarnation. Returns `None` if neither the incarnation ids nor the members decide
+    /// it.
     pub(crate) fn is_same(&self, other: &Self) -> Option<bool> {
         match self.incarnation.zip(other.incarnation) {
             _ if self.cluster != other.cluster => Some(false),
@@ -32,7 +33,7 @@ impl ClusterLife {
         }
     }
 
-    /// Its name in positions that are not those of events.
+    /// Returns the tag that identifies this incarnation in cursors that do not point to an event.
     pub(crate) fn tag(&self) -> u64 {
         crate::model::position::tag_of(&match self.incarnation {
             Some(incarnation) => canonical_bytes(&(self.cluster, incarnation)),
@@ -42,12 +43,13 @@ impl ClusterLife {
 }
 
 impl Journal {
-    /// The cluster that the journal has followed last; `None` if it is new, or an earlier program has kept it so far.
+    /// Returns the incarnation that the journal last followed, or `None` if the journal is new or was written only by
+    /// an earlier release.
     pub(crate) async fn life(&self) -> Result<Option<ClusterLife>, Problem> {
         self.run_unverified(|tables| tables.one("SELECT life FROM origin WHERE life IS NOT NULL", [])).await
     }
 
-    /// Notes whose events the journal has, up to which head, and of which cluster.
+    /// Records the followed parties, the journal's head and the cluster incarnation.
     pub(crate) async fn set_followed(&self, followed: FollowedLedger, life: ClusterLife) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
@@ -60,7 +62,7 @@ impl Journal {
         self.run_unverified(write).await
     }
 
-    /// Notes that the history which the journal has followed may differ from the ledger's from this position on.
+    /// Records that the journal's earlier history may differ from the ledger's from `position` onwards.
     pub(crate) async fn end_life(&self, position: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
@@ -72,7 +74,7 @@ impl Journal {
         self.run_unverified(write).await
     }
 
-    /// Makes a journal without events a new one.
+    /// Resets a journal that has no events to its initial state.
     pub(crate) async fn begin_again(&self) -> Result<(), Problem> {
         let write = |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
@@ -85,15 +87,15 @@ impl Journal {
         self.change_gaps(write).await
     }
 
-    /// Whether the history with this tag is the journal's up to a position.
+    /// Whether the incarnation with this tag has the same history as the journal up to `position`.
     pub(crate) async fn shares_history(&self, tag: u64, position: u64) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM lives WHERE tag = ? AND until >= ?";
         self.run(move |tables| tables.connection.prepare_cached(query)?.exists((tag.to_be_bytes(), integer(position))))
             .await
     }
 
-    /// Below this position, the plain numbers that an earlier program gave out are of the journal's history. `None` if the journal
-    /// never had format 1.
+    /// Returns the position below which the untagged cursors of an earlier release refer to this journal's history, or
+    /// `None` if the journal never had format 1.
     pub(crate) async fn plain_positions_until(&self) -> Result<Option<u64>, Problem> {
         let query = "SELECT plain_until FROM origin WHERE plain_until IS NOT NULL";
         let read =
@@ -101,7 +103,7 @@ impl Journal {
         Ok(self.run_unverified(read).await?.map(i64::unsigned_abs))
     }
 
-    /// Whether the transactions in the outbox were made for this history, by the desk that has kept this journal.
+    /// Whether the transactions in the outbox were built for this history, by the desk that wrote this journal.
     pub(crate) async fn is_outbox_own(&self) -> Result<bool, Problem> {
         self.run(|tables| tables.connection.query_row("SELECT is_outbox_own FROM origin", [], |row| row.get(0))).await
     }

@@ -1,4 +1,4 @@
-//! The proofs that the journal keeps, and how far they have been fetched.
+//! Stores transaction proofs in the journal, and tracks the progress of fetching them.
 
 use std::io;
 
@@ -38,7 +38,8 @@ impl BorshDeserialize for ArchivedProof {
     }
 }
 
-/// The two passes over the journal's transactions. Receipts exist at once, and attestations when the provers have caught up.
+/// The two stages in which proofs are fetched. Receipts are available immediately, and attestations once the provers
+/// have caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProofPass {
     Receipts,
@@ -54,13 +55,14 @@ impl ProofPass {
     }
 }
 
-/// A transaction that a pass has yet to look at.
+/// A transaction that a proof stage has not processed yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PendingProof {
     pub(crate) transaction: TransactionId,
     pub(crate) sequence: Sequence,
     pub(crate) batch: u64,
-    /// The attestations in the proof that is stored, if there is one. A disputed proof counts as having none.
+    /// The number of attestations in the stored proof, or `None` if no proof is stored. A disputed proof counts as
+    /// having zero.
     pub(crate) attestations: Option<u16>,
 }
 
@@ -74,8 +76,8 @@ impl Journal {
         self.run(move |tables| tables.proof_at(sequence)).await
     }
 
-    /// The next transactions of a pass, at most `limit`. That of the attestations stays behind that of the receipts.
-    /// `skip_to` replaces the stored position of the pass.
+    /// Returns the next transactions for `stage`, at most `limit`. The attestation stage never overtakes the receipt
+    /// stage. `skip_to` overrides the stage's stored position.
     pub(crate) async fn pending_proofs(
         &self,
         pass: ProofPass,
@@ -85,7 +87,7 @@ impl Journal {
         self.run(move |tables| tables.pending_proofs(pass, skip_to, limit)).await
     }
 
-    /// Keeps proofs, and moves a pass on to a transaction.
+    /// Stores proofs, and advances `stage` to the log position `next`.
     pub(crate) async fn keep_proofs(
         &self,
         pass: ProofPass,

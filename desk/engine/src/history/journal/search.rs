@@ -1,4 +1,4 @@
-//! Pages of settlements and of events. A page costs the same, however long the journal is.
+//! Paginated searches for settlements and events. The cost of a page does not depend on the journal's length.
 
 use std::ops::Range;
 
@@ -14,73 +14,77 @@ use crate::history::names::Names;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::sight::Sight;
 
-/// Rows that one page looks at. Then it ends, even if it is empty, because instructions wait for the journal meanwhile.
+/// The maximum number of rows scanned for one page. The scan then stops even if it found nothing, because it blocks
+/// instructions from using the journal.
 const EXAMINED_MAX: usize = 10_000;
-/// Events of one settlement that are read together. It usually has two, but anybody can lock funds to its terms again and again.
+/// The maximum number of events returned for one settlement. There are usually two, but anybody can lock funds to the
+/// same terms repeatedly.
 const HISTORY_EVENTS_MAX: i64 = 16;
 
 /// Which settlements to find. All conditions that are given must hold.
 #[derive(Debug, Clone, Default)]
 pub struct SettlementFilter {
-    /// The caller sees it.
+    /// Matches only the settlements that the caller may see.
     pub sight: Sight,
-    /// This party pays or receives.
+    /// Matches settlements in which this party pays or receives.
     pub party: Option<Party>,
-    /// This asset moves.
+    /// Matches settlements that move this asset.
     pub asset: Option<AssetType>,
-    /// Any party has given this reference, or one that looks like it.
+    /// Matches settlements for which any party used this reference, or a look-alike.
     pub reference: Option<SettlementReference>,
-    /// Any party's reference contains this.
+    /// Matches settlements in which any party's reference contains this text.
     pub reference_part: Option<ReferencePart>,
-    /// A leg has this amount. The journal does not know decimals: [`crate::Reader::page`] drops what has only the same digits.
+    /// Matches settlements that have a leg with this amount. The journal compares only digits, because it does not know
+    /// decimals; [`crate::Reader::page`] removes the false matches.
     pub amount: Option<SoughtAmount>,
-    /// It has this status.
+    /// Matches settlements with this status.
     pub status: Option<SettlementStatus>,
-    /// The event was at this time or later.
+    /// Matches events at or after this time.
     pub since: Option<LogTime>,
-    /// The event was before this time.
+    /// Matches events before this time.
     pub until: Option<LogTime>,
 }
 
-/// A part of a reference, in any letter case and in any spelling that looks like it.
+/// A substring to search for in references, ignoring letter case and look-alike characters.
 #[derive(Debug, Clone)]
 pub struct ReferencePart {
-    /// Both in capitals. The plain form of a part may have another script than that of the whole, so the written one is kept.
+    /// The text as entered, in upper case like `normalised`. Both are needed, because a substring may normalise to a
+    /// different script than the whole reference.
     written: String,
     plain: String,
 }
 
 impl ReferencePart {
-    /// Reads what a person has typed.
+    /// Parses a search text entered by a user.
     ///
     /// # Errors
-    /// If nothing of it can be seen.
+    /// Fails if the text has no visible characters.
     pub fn read(field: &str, text: &str) -> std::result::Result<Self, Problem> {
         let part = Self { written: text.trim().to_uppercase(), plain: plain_text(text).to_uppercase() };
         (!part.plain.is_empty()).then_some(part).ok_or_else(|| Problem::bad_request(field, "is empty"))
     }
 
-    /// Whether a reference contains it.
+    /// Whether `reference` contains this substring.
     pub fn is_in(&self, reference: &str) -> bool {
         plain_text(reference).to_uppercase().contains(&self.plain)
             || (!reference.is_ascii() && reference.to_uppercase().contains(&self.written))
     }
 }
 
-/// An amount as people read it, of one asset or of any.
+/// A decimal amount to search for, optionally restricted to one asset.
 #[derive(Debug, Clone)]
 pub struct SoughtAmount {
     number: DecimalAmount,
     asset: Option<AssetType>,
-    /// Without the point, and without zeros at either end.
+    /// The significant digits, without the decimal point and without leading or trailing zeros.
     digits: String,
 }
 
 impl SoughtAmount {
-    /// Reads `1000.50` or `1000.50 USD`. A number alone is of `usual`, if that is given.
+    /// Parses `1000.50` or `1000.50 USD`. A bare number refers to `default_asset`, if that is given.
     ///
     /// # Errors
-    /// If it is no amount, or its asset is not known.
+    /// Fails if the text is not an amount, or its asset is unknown.
     pub fn read(
         names: &Names,
         field: &str,
@@ -97,7 +101,7 @@ impl SoughtAmount {
         Ok(Self { number: parsed(field, number)?, asset, digits: digits.trim_matches('0').to_owned() })
     }
 
-    /// Whether a leg has this amount if its asset has the right number of decimals.
+    /// Whether a leg's asset and significant digits match, ignoring the position of the decimal point.
     pub(crate) fn may_be(&self, leg: &Leg) -> bool {
         self.asset.is_none_or(|asset| asset == leg.asset)
             && leg.quantity.to_string().trim_end_matches('0') == self.digits
@@ -108,29 +112,29 @@ impl SoughtAmount {
     }
 }
 
-/// The request for a page.
+/// A request for one page of search results.
 #[derive(Debug, Clone, Default)]
 pub struct JournalSearch {
     /// Which settlements to find.
     pub filter: SettlementFilter,
-    /// The position at which the page before ended.
+    /// The position at which the previous page ended.
     pub after: Option<u64>,
-    /// Whether positions descend.
+    /// Whether to return results in descending order of position.
     pub newest_first: bool,
     /// Whether to find every event instead of each settlement's last one.
     pub all_events: bool,
-    /// The most records in the page.
+    /// The maximum number of records to return.
     pub limit: usize,
 }
 
 /// The result of a search.
 #[derive(Debug, Default)]
 pub struct JournalPage {
-    /// What was found.
+    /// The matching records.
     pub records: Vec<SettlementRecord>,
-    /// The last position that was looked at.
+    /// The last position that was scanned.
     pub end: Option<u64>,
-    /// Whether the search goes on after `end`.
+    /// Whether more rows remain to be scanned after `end`.
     pub has_more: bool,
 }
 
@@ -157,7 +161,7 @@ impl JournalTables<'_> {
     pub(super) fn search(&self, search: &JournalSearch) -> Result<JournalPage> {
         let JournalSearch { filter, after, newest_first, all_events, .. } = search;
         filter.reference.iter().try_for_each(|reference| self.name_all_adopted(reference))?;
-        // both ends are excluded
+        // Both bounds are exclusive.
         let mut low = filter.since.map(|since| self.first_from(since)).transpose()?.map_or(-1, |first| first - 1);
         let mut high = filter.until.map(|until| self.first_from(until)).transpose()?.unwrap_or(i64::MAX);
         match after.map(integer) {

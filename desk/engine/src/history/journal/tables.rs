@@ -1,4 +1,4 @@
-//! The journal's tables, and how events enter them.
+//! The journal's SQL schema, and the queries that insert and find events.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use super::gaps::{GapCause, HistoryPoint, JournalGap};
 use crate::base::sqlite::{decoded, integer};
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
-/// The tables of format 1.
+/// The schema of journal format 1.
 pub(super) const TABLES_1: &str = "
     -- each event with the settlement after it; `status` is null once a later event has followed
     CREATE TABLE events (position INTEGER PRIMARY KEY, terms BLOB, status TEXT, time INTEGER NOT NULL, record BLOB NOT NULL);
@@ -31,7 +31,7 @@ pub(super) const TABLES_1: &str = "
     INSERT INTO followed VALUES (1, NULL, NULL);
 ";
 
-/// What format 2 adds to them.
+/// The tables that journal format 2 adds to format 1.
 pub(super) const TABLES_2: &str = "
     -- what the journal lacks
     CREATE TABLE gaps (name BLOB PRIMARY KEY, gap BLOB NOT NULL) WITHOUT ROWID;
@@ -63,29 +63,29 @@ pub(super) const TABLES_2: &str = "
     CREATE INDEX deliveries_by_trade ON deliveries (party, trade);
 ";
 
-/// How far the journal has followed the ledger, and for whom.
+/// The head up to which the journal has followed the ledger, and the parties followed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FollowedLedger {
     pub(crate) head: Option<Head>,
     pub(crate) parties: BTreeSet<Party>,
 }
 
-/// What the journal knows of a party's reference.
+/// The state of a party's reference in the journal.
 #[derive(Debug)]
 pub(super) enum ReferenceState {
     Unused,
-    /// The settlement as it is now.
+    /// The reference is used by this settlement, shown in its current state.
     Given(Box<SettlementRecord>),
-    /// It was sent in this transaction, and nobody knows the outcome any more.
+    /// The reference was submitted in this transaction, whose outcome the ledger has pruned.
     Forgotten(TransactionId),
 }
 
 #[derive(Debug)]
 pub(super) struct JournalTables<'a> {
     pub(super) connection: &'a Connection,
-    /// Whether the table `forgotten` has a row. It hardly ever has, so most instructions save a query.
+    /// Whether the table `forgotten` (pruned outcomes) has any rows. It rarely does, so most instructions skip a query.
     pub(super) has_forgotten: &'a AtomicBool,
-    /// The same for the table `unnamed`.
+    /// Whether the table `unnamed` (proposals with unknown references) has any rows. If not, lookups skip a query.
     pub(super) has_unnamed: &'a AtomicBool,
 }
 
@@ -96,14 +96,14 @@ impl JournalTables<'_> {
         Ok(FollowedLedger { head, parties: parties.unwrap_or_default() })
     }
 
-    /// Notes whose events the journal has up to this head.
+    /// Stores the followed parties and the journal's head.
     pub(super) fn set_followed(&self, followed: &FollowedLedger) -> Result<()> {
         let row = params![followed.head.as_ref().map(canonical_bytes), canonical_bytes(&followed.parties)];
         self.connection.execute("UPDATE followed SET head = ?, parties = ?", row).map(drop)
     }
 
-    /// Adds the events of batches, durably and all at once, with the head that the journal has then reached. Those that it has
-    /// already are left as they are. Returns whether it has noted a gap.
+    /// Atomically and durably adds the events of `batches`, and stores the journal's new head. Events that are already
+    /// stored are left unchanged. Returns whether a gap was recorded.
     pub(super) fn add(&self, batches: &[BatchEvents], reached: Option<&Head>) -> Result<bool> {
         let (transaction, mut has_new_gap) = (self.connection.unchecked_transaction()?, false);
         for BatchEvents { head, events } in batches {
@@ -119,24 +119,24 @@ impl JournalTables<'_> {
         transaction.commit().map(|()| has_new_gap)
     }
 
-    /// Lets the proofs be fetched of events that are added behind others.
+    /// Rewinds proof fetching, so that it covers events that are backfilled before existing events.
     fn fetch_proofs_again(&self, batches: &[BatchEvents]) -> Result<()> {
         let Some(first) = batches.iter().flat_map(|batch| &batch.events).next() else { return Ok(()) };
         let query = "UPDATE proved SET receipts = min(receipts, ?1), attestations = min(attestations, ?1)";
         self.execute(query, [integer(SettlementRecord::position_of(first))])
     }
 
-    /// A refund does not reveal its terms. If they are not in the journal and may have been proposed in a gap, its event is missing
-    /// too. Returns whether that is so.
+    /// Records a gap if a refund's terms are not in the journal and may have been proposed during a gap. A refund does
+    /// not reveal its terms, so its event cannot be stored either. Returns whether a gap was recorded.
     fn note_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
-        // those of the desk's parties that were still open when the ledger's state was read are in the journal
+        // The journal has every proposal of the desk's parties that was still open when the ledger's state was read.
         let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";
         if !self.connection.prepare_cached(query)?.exists([integer(head.batch)])?
             || refund.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().is_some()
         {
             return Ok(false);
         }
-        // its counterparty is not known
+        // The proposal's counterparty is unknown, so the gap covers every party that has a gap.
         let parties = self.gaps()?.into_iter().flat_map(|gap| gap.parties).collect();
         let from = HistoryPoint { batch: head.batch, sequence: refund.sequence, time: head.log_time };
         let until = HistoryPoint { batch: head.batch + 1, sequence: refund.sequence.plus(1), ..from };
@@ -148,7 +148,7 @@ impl JournalTables<'_> {
         if before.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
             return Ok(());
         }
-        // a ledger that has forgotten terms lets them settle again, and that is another settlement
+        // Terms can settle again once the ledger has pruned them, and that counts as a separate settlement.
         let before = before.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
         let superseded = before.as_ref().map(|before| before.position);
         let Some(record) = SettlementRecord::after(before, event, head.into()) else { return Ok(()) };
@@ -165,7 +165,7 @@ impl JournalTables<'_> {
         self.note_offer(&record)
     }
 
-    /// A seller's own reference stands for its offer while that is open, and for good once it has settled.
+    /// Maps a seller's own reference to its offer while the offer is open, and permanently once it has settled.
     fn note_offer(&self, record: &SettlementRecord) -> Result<()> {
         let Some((seller, own)) = OfferReference::own_of(record) else { return Ok(()) };
         match record.status() {
@@ -214,7 +214,7 @@ impl JournalTables<'_> {
         self.connection.prepare_cached(query)?.query_map([reference.as_str()], decoded)?.collect()
     }
 
-    /// The same settlement after its last event.
+    /// Returns the latest record of the settlement that `record` belongs to.
     fn newest(&self, record: SettlementRecord) -> Result<SettlementRecord> {
         let open_terms = record.terms.filter(|_| record.status() != SettlementStatus::Settled);
         Ok(open_terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().unwrap_or(record))

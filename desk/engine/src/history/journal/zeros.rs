@@ -8,11 +8,12 @@ use super::Journal;
 use super::tables::JournalTables;
 use crate::model::record::SettlementRecord;
 
-/// The most digits that are tried.
+/// The greatest width to which a number is padded with zeros in the search.
 const DIGITS_MAX: usize = 24;
 
 impl Journal {
-    /// The party's settlements under this number with more or fewer zeros, each with its reference. None if it has used this one.
+    /// Returns the party's settlements whose references differ from `number` only in leading zeros, each with its
+    /// reference. Returns none if the party has used `number` itself.
     pub(crate) async fn with_other_zeros(
         &self,
         party: Party,
@@ -25,7 +26,7 @@ impl Journal {
 
 impl JournalTables<'_> {
     fn with_other_zeros(&self, party: &Party, number: &str) -> Result<Vec<(String, SettlementRecord)>> {
-        // most desks have none that begins with a zero, and are done here
+        // Fast path: most desks have no reference that starts with a zero.
         let padded = "SELECT 1 FROM given WHERE reference >= '0' AND reference < '1' LIMIT 1";
         if !number.starts_with('0') && !self.connection.prepare_cached(padded)?.exists([])? {
             return Ok(Vec::new());

@@ -1,8 +1,8 @@
-//! Tells the number of an amount from its asset, whose issuer may have spaces and digits in its name.
+//! Splits an amount into its number and its asset, whose issuer may have spaces and digits in its name.
 
 use client::{AddressBook, DecimalAmount};
 
-/// Longest text in which every space is tried as the end of the issuer, in bytes. No name with its symbol is longer.
+/// Only spaces within this many bytes are tried as the end of the issuer's name. No valid `SYMBOL@ISSUER` is longer.
 const ASSET_BYTES_MAX: usize = 256;
 
 /// The number and the asset of `5 USD@Bank 24` or `USD@Bank 24 5`.
@@ -25,7 +25,7 @@ pub(super) fn split<'a>(book: &AddressBook, text: &'a str) -> Result<(&'a str, &
     match (valid.next(), valid.next()) {
         (Some(_), Some(_)) => Err("is ambiguous, because two issuers match: write the number first"),
         (Some(only), None) => Ok(*only),
-        // the caller says what is wrong with either part
+        // The caller reports which part is invalid.
         (None, _) => {
             known.last().copied().or(text.rsplit_once(is_space).map(|(asset, number)| (number, asset))).ok_or(syntax)
         }

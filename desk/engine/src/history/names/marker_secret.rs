@@ -13,7 +13,7 @@ use proto::{Problem, ProblemKind};
 use super::Names;
 use super::party_keys::public_keys;
 
-/// The directory of the desk's copies, in its data directory.
+/// The subdirectory of the data directory that holds the desk's copies of marker secrets.
 pub(super) const DIRECTORY: &str = "marker-secrets";
 
 impl Names {

@@ -1,4 +1,5 @@
-//! Which party each name has stood for, so that none changes it silently. It is a file of its own, and outlives the journal.
+//! Records the party that each name refers to, so that no name is rebound silently. The bindings have their own file,
+//! which outlives the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,10 +13,11 @@ const HEADING: &str =
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NameMemory {
-    /// By [`AddressBook::name_key`].
+    /// The bindings, keyed by [`AddressBook::name_key`].
     names: BTreeMap<String, RememberedName>,
     pub(super) issuers: BTreeMap<Symbol, Party>,
-    /// Parties whose keys were gone before the desk began to remember names. Any name may have been theirs.
+    /// Parties whose keys went missing before the desk started recording name bindings. Any name may have belonged to
+    /// them.
     pub(super) lost: BTreeSet<Party>,
 }
 
@@ -23,7 +25,7 @@ pub(super) struct NameMemory {
 pub(super) struct RememberedName {
     pub(super) name: String,
     pub(super) party: Party,
-    /// Whether it is the name of a key.
+    /// Whether the name belongs to one of the desk's keys.
     pub(super) is_own: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The signer of one of the desk's parties. Strategies keep it for as long as the desk runs, while its keys are replaced.
+//! The signer of one of the desk's parties. Strategies hold the same signer for the desk's lifetime, even when its keys
+//! are rotated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -26,14 +27,15 @@ pub(super) struct KeyState {
     pub(super) signer: Arc<dyn Signer>,
     /// The policy with which the keys were last compared.
     pub(super) policy: Option<PolicyId>,
-    /// The last valid party file, and those of its keys that could be opened, by their sources.
+    /// The last valid party file. `keys` holds the file's keys that could be opened, by source.
     pub(super) file: Option<PartyFile>,
     pub(super) keys: BTreeMap<String, Arc<dyn KeySigner>>,
-    /// The file's last change and the ledger's revision when they were last compared, and whether the ledger lacked that change.
+    /// The cached rollback check: the party file's last policy change and the ledger's revision, and whether the ledger
+    /// was missing that change.
     pub(super) rollback_check: Option<((Hash, u64), bool)>,
-    /// Why the other keys could not be opened.
+    /// The errors from the party file's keys that could not be opened.
     faults: Vec<String>,
-    /// Those of the faults that concern an HSM.
+    /// The entries of `faults` that concern keys in an HSM.
     unopened_tokens: Vec<String>,
     /// The policy under which the keys were selected.
     selected_under: Option<PolicyId>,
@@ -47,7 +49,7 @@ pub(super) struct KeyState {
 pub(super) enum ReadAccess {
     Current,
     Lost,
-    /// The desk has a key again, but the journal may still lack events, including holds.
+    /// The desk has a key again, but the journal may still be missing events, including holds.
     Regained,
 }
 
@@ -132,7 +134,7 @@ impl PartyKeys {
         (state.unopened_tokens, state.selected_under) = (unopened_tokens, id);
     }
 
-    /// Why keys in an HSM cannot sign at the moment. Retired keys do not count.
+    /// Returns the reasons why keys in an HSM currently cannot sign. Retired keys are ignored.
     pub(super) fn token_faults(&self, client: &Client) -> BTreeSet<String> {
         let (current, mut keys) = (client.known_policy(&self.party), self.key_signers());
         keys.retain(|key| current.as_ref().is_none_or(|state| state.policy.may_read(&key.public_key())));
@@ -173,7 +175,7 @@ impl Signer for PartyKeys {
         Box::pin(async move {
             self.follow_policy().await;
             let signed = self.signer().sign_read_credential(pass).await;
-            // the signer reads the policy too
+            // Signing may have fetched a newer policy, so check again.
             if self.follow_policy().await { self.signer().sign_read_credential(pass).await } else { signed }
         })
     }

@@ -1,4 +1,5 @@
-//! The passes with which the desk reads a private ledger for parties that sign elsewhere. They are kept in a file, one a line.
+//! The read credentials with which the desk reads a private ledger for externally signing parties. They are stored in a
+//! file, one per line.
 
 use std::io::ErrorKind;
 
@@ -11,7 +12,7 @@ use super::Names;
 use crate::base::error::{DeskFault, disk_failed};
 
 impl Names {
-    /// Gives the client the desk's signers, and the passes that it has kept.
+    /// Registers the desk's signers and stored read credentials with the client.
     pub(super) fn start_reading(&self) -> Result<(), DeskFault> {
         self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
         let added = self.kept_passes()?.into_iter().try_for_each(|pass| self.client.add_read_credential(pass));
@@ -27,11 +28,11 @@ impl Names {
         lines.map(|line| line.parse().map_err(|fault| DeskFault::file(&self.passes_file, fault))).collect()
     }
 
-    /// Reads for a followed party with this pass from now on, unless it has one that lasts longer. Returns when its passes end.
-    /// Blocks on the disk.
+    /// Stores and uses a read credential for a followed party, unless the desk has one that lasts longer. Returns the
+    /// expiry time of the credential in use. Blocks on disk I/O.
     ///
     /// # Errors
-    /// If the pass is invalid, its party is not followed, or it cannot be kept.
+    /// Fails if the credential is invalid, its party is not followed, or it cannot be stored.
     pub fn add_pass(&self, pass: ReadCredential) -> Result<LogTime, Problem> {
         let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
         let (party, now) = (pass.content.party, self.client.now());
@@ -54,15 +55,15 @@ impl Names {
         self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("read credential file", fault))?;
         let was_readable = self.client.can_read_for(&party);
         self.client.add_read_credential(longest).map_err(|fault| invalid(&fault))?;
-        // the follower has left the party out
+        // Wake the follower, which has skipped the party while it was unreadable.
         self.followed.send_if_modified(|_| !was_readable);
         Ok(longest.content.valid_until)
     }
 
-    /// Refuses a party for which the desk has neither a key nor a valid pass, if the ledger is private.
+    /// On a private ledger, fails if the desk has neither a key nor a valid read credential for the party.
     ///
     /// # Errors
-    /// Says how to give the desk a pass.
+    /// The error explains how to add a read credential.
     pub fn expect_readable(&self, party: &Party) -> Result<(), Problem> {
         if self.client.can_read_for(party) {
             return Ok(());
@@ -76,7 +77,7 @@ impl Names {
         Err(Problem { kind: proto::ProblemKind::Forbidden, ..PassRefusal::Needed.problem(why) })
     }
 
-    /// The followed parties whose events the desk cannot read at the moment.
+    /// Returns the followed parties whose events the desk currently cannot read.
     pub fn unreadable(&self) -> Vec<Party> {
         let mut followed: Vec<Party> = self.followed.borrow().iter().copied().collect();
         followed.retain(|party| !self.client.can_read_for(party));

@@ -1,12 +1,12 @@
-//! Compares keys and address book with what the desk remembers, and decides what each name stands for.
+//! Compares the keys and the address book with the stored name bindings, and decides which party each name refers to.
 //!
-//! | Since the last time | The name stands for |
+//! | Change since the last review | The name refers to |
 //! |---|---|
-//! | its key is missing, or is another one | the old party, for which the desk cannot act |
-//! | its key has another name | nobody, unless the address book has it |
-//! | the address book gives it another party | the new party: somebody has written that down |
+//! | its key is missing or was replaced | the old party, for which the desk cannot act |
+//! | its key was renamed | no party, unless the address book has the name |
+//! | the address book assigns it another party | the new party, because the change is explicit |
 //!
-//! Each of these gives a warning.
+//! Each of these changes produces a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,14 +16,14 @@ use ledger::{Party, Symbol};
 
 use super::memory::{NameMemory, RememberedName};
 
-/// What to do about a name that the desk holds to its old party.
+/// Advice for a name that the desk keeps bound to its old party.
 pub(super) const HOW_TO_CHANGE: &str =
     "To reassign the name, enter the new party's address under that name in the address book";
 
-/// Something about names that a person should look at.
+/// A warning about a name, symbol or key that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameWarning {
-    /// What it is about.
+    /// The name, symbol or party that the warning concerns.
     pub subject: WarningSubject,
     /// What has happened, and what to do.
     pub text: String,
@@ -34,19 +34,19 @@ pub struct NameWarning {
 pub enum WarningSubject {
     /// A name of a party.
     Name(String),
-    /// The issuer that a symbol alone stands for.
+    /// An asset symbol, whose default issuer has changed.
     Symbol(Symbol),
     /// A party whose key is missing, and whose name the desk does not know.
     Party(Party),
 }
 
-/// What is there now.
+/// The current sources of names, which a review compares with the stored bindings.
 pub(super) struct NameSources<'a> {
-    /// The parties of the keys, by name.
+    /// The party of each key, by key name.
     pub(super) keys: &'a BTreeMap<String, Party>,
     /// The parties that are known to sign elsewhere.
     pub(super) elsewhere: &'a BTreeSet<Party>,
-    /// Adds the file of the address book to a book.
+    /// Reads the address book file, and adds its entries to the given book.
     pub(super) read: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
 }
 
@@ -54,9 +54,9 @@ pub(super) struct NameSources<'a> {
 pub(super) struct NameReview {
     pub(super) book: AddressBook,
     pub(super) memory: NameMemory,
-    /// What has changed since the memory before.
+    /// Warnings about bindings that have changed since the previous review.
     pub(super) changes: Vec<NameWarning>,
-    /// What is wrong until somebody acts.
+    /// Warnings that persist until an operator resolves them.
     pub(super) troubles: Vec<NameWarning>,
 }
 
@@ -66,7 +66,7 @@ impl NameSources<'_> {
         let book = self.book(before, &held)?;
         let (memory, changes) = self.remember(before, &book, &held);
         if memory.lost.is_empty() && !before.lost.is_empty() {
-            // keys that were held back get their names now
+            // No lost parties remain, so review again to bind the key names that were withheld.
             return self.review(&memory).map(|again| NameReview { changes, ..again });
         }
         let troubles = self.troubles(&memory, &book, &held);
@@ -82,7 +82,7 @@ impl NameSources<'_> {
         }
         let with_missing = |mut book: AddressBook| {
             for known in memory.own().filter(|known| !held.contains(&known.party)) {
-                // an entry of the file goes first
+                // An entry in the address book file takes precedence.
                 drop(book.name_party(&known.name, known.party));
             }
             book

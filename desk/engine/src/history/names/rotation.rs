@@ -1,7 +1,8 @@
 //! Follows key rotations: reloads the party files, and compares their keys with the signing policies on the ledger.
 //!
-//! A party is *blocked* while the desk lacks its spend quorum or its marker secret. Its instructions are refused or wait. On a
-//! private ledger, the desk also stops sending a revoked read credential, which would fail the reads of all other parties.
+//! A party is *blocked* while the desk does not have the party's spend quorum or marker secret. The party's
+//! instructions are refused or wait. On a private ledger, the desk also stops sending a revoked read credential, which
+//! would make the reads of all other parties fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,22 +22,20 @@ use super::Names;
 use super::party_keys::{PartyKeys, ReadAccess};
 use crate::base::error::EngineError;
 
-/// How long a refresh waits for a key service. One that hangs must not hide a pending recovery.
+/// How long a refresh waits for a key service, so that a hung service cannot hide a pending recovery.
 const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ends the obstacle of a party whose HSM is unavailable. Unlike a missing key, that is a reason to retry.
+/// The suffix of the message for a party that is blocked by an unavailable HSM. Unlike a missing key, this condition is
+/// retryable.
 const RESUMES_WITH_TOKEN: &str = ". The desk resumes when the token works again";
 
 impl Names {
     /// Reloads the party files, and blocks or unblocks parties. Returns the policies of all followed parties. Call it regularly.
-    ///
-    /// # Errors
-    /// If no node responds.
     pub async fn refresh_keys(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
         self.policies.answer(Box::pin(self.compare_with_ledger())).await
     }
 
-    /// Follows parties again whose block by a restore hold has ended. Call it regularly. It is separate from
+    /// Resumes following the parties that a restore hold no longer blocks. Call this regularly. It is separate from
     /// [`Self::refresh_keys`], because signing a read credential may wait for a refresh.
     pub async fn recheck_blocks(&self) {
         let parties: Vec<Party> =
@@ -92,7 +91,7 @@ impl Names {
         self.load_party_files(files);
     }
 
-    /// Of several files for one party, the one with the newest policy counts.
+    /// Loads the keys of the party files. If a party has several files, the one with the newest policy is used.
     pub(super) fn load_party_files(&self, mut files: Vec<PartyFile>) {
         files.sort_by_key(|file| file.changes.len());
         for (party, file) in files.into_iter().map(|file| (file.party, file)).collect::<BTreeMap<_, _>>() {
@@ -102,7 +101,7 @@ impl Names {
         }
     }
 
-    /// Whether the ledger lacks the last change in the party file. Other changes may have taken its place.
+    /// Whether the ledger is missing the last policy change in the party file. Other changes may have replaced it.
     async fn is_rolled_back(&self, keys: &PartyKeys, status: &PolicyStatus) -> Result<bool, Problem> {
         let last = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
         let Some(last) = last else { return Ok(false) };
@@ -167,7 +166,7 @@ impl Names {
         let (party, is_revoked) = (&status.party, !can_read && self.client.is_known_private());
         let is_lost = is_revoked || self.client.is_known_blocked(party);
         if is_revoked {
-            // every time, because a strategy that opens registers its signer again
+            // Repeat this on every refresh, because a newly opened strategy registers its signer again.
             self.client.stop_reading_for(party);
         }
         let mut state = keys.state();
@@ -214,12 +213,12 @@ impl Names {
         }
     }
 
-    /// Whether the journal may lack events of one of the desk's parties, because its key was revoked or blocked.
+    /// Whether the journal may be missing events of one of the desk's parties, because its key was revoked or blocked.
     pub(crate) fn has_lapsed(&self, party: &Party) -> bool {
         self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Current)
     }
 
-    /// Why the desk cannot act for one of its own parties at the moment, with the remedy.
+    /// Returns the reason why the desk currently cannot act for one of its own parties, with the remedy.
     pub fn why_blocked(&self, party: &Party) -> Option<String> {
         let keys = self.keys_of(party)?;
         let state = keys.state();
@@ -229,7 +228,7 @@ impl Names {
         Some(format!("the desk cannot act for {}: {why}", self.book().party_text(party)))
     }
 
-    /// Why keys in an HSM cannot sign at the moment. Each message names the token.
+    /// Returns the reasons why keys in an HSM currently cannot sign. Each message names the HSM token.
     pub fn token_faults(&self) -> BTreeSet<String> {
         let parties: Vec<_> = self.signers.borrow().values().cloned().collect();
         parties.iter().flat_map(|keys| keys.token_faults(&self.client)).collect()
@@ -254,7 +253,7 @@ impl Names {
         self.is_own(party) && self.why_blocked(party).is_none()
     }
 
-    /// Counts how often a party was blocked or unblocked.
+    /// Subscribes to a counter that increases whenever a party is blocked or unblocked.
     pub(crate) fn watch_key_changes(&self) -> watch::Receiver<u64> {
         self.key_changes.subscribe()
     }

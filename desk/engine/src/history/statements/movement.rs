@@ -1,6 +1,7 @@
-//! Turns what transactions did to a party's outputs into movements.
+//! Converts the effects of transactions on a party's outputs into movements.
 //!
-//! The movements of a transaction add up to its effect, whatever the journal has: see [`ledger::books`].
+//! A transaction's movements always add up to its net effect, even if the journal is missing events. See
+//! [`ledger::books`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +17,11 @@ use crate::history::journal::{GapCause, JournalGap};
 use crate::model::marker::is_marker;
 use crate::model::record::SettlementRecord;
 
-/// Why a balance has changed. `swap` is one leg of a swap. A proposal's funds are locked by `lock`, and are free again after
-/// `unlock`. `transfer` is the net effect of a transaction that has no reference for it, such as a wallet's payment or issue.
-/// `unknown` is the same where the desk's journal has a gap, so that it may have had one. `gap` is the net change in batches that the
-/// ledger pruned before the desk had read them.
-// the encoding is part of the format of the movements
+/// Why a balance changed. `swap` is one leg of a swap. `lock` locks a proposal's funds, and `unlock` frees them.
+/// `transfer` is the net effect of a transaction without a reference, such as a wallet's payment or issue. `unknown` is
+/// like `transfer`, but falls in a gap of the desk's journal, so the transaction may have had a reference. `gap` is the
+/// net change in batches that the ledger pruned before the desk had read them.
+// The encoding is part of the movement store's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
@@ -36,7 +37,7 @@ pub enum MovementKind {
 }
 
 impl MovementKind {
-    /// As JSON writes it.
+    /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Payment => "payment",
@@ -51,22 +52,22 @@ impl MovementKind {
     }
 }
 
-/// One change of a party's balance. The encoding is part of the format of the movements.
+/// One change of a party's balance. The encoding is part of the movement store's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Movement {
-    /// Why it changed.
+    /// Why the balance changed.
     pub kind: MovementKind,
-    /// What moved.
+    /// The asset whose balance changed.
     pub asset: AssetType,
-    /// What is added to the balance.
+    /// The signed change in the free and locked balances.
     pub change: AssetBalance,
     /// The other party, if an event names it.
     pub counterparty: Option<Party>,
     /// The party's own reference.
     pub reference: Option<SettlementReference>,
-    /// That of the counterparty.
+    /// The counterparty's reference.
     pub counterparty_reference: Option<SettlementReference>,
-    /// The position of its event in the journal.
+    /// The journal position of the event that caused the movement.
     pub event: Option<u64>,
 }
 
@@ -88,18 +89,18 @@ impl Movement {
     }
 }
 
-/// The movements of one party in one transaction, or in a gap. The encoding is part of the format of the movements.
+/// The movements of one party in one transaction, or in a gap. The encoding is part of the movement store's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Posting {
-    /// The log time of its batch. Of a gap, the time at which that ends.
+    /// The log time of the batch. For a gap, the time at which the gap ends.
     pub time: LogTime,
-    /// The transaction's place in the order. Of a gap, the first place after it.
+    /// The transaction's log position. For a gap, the first log position after the gap.
     pub sequence: Sequence,
-    /// The batch. Of a gap, the first one after it.
+    /// The transaction's batch. For a gap, the first batch after the gap.
     pub batch: u64,
-    /// `None` for a gap, and if the ledger pruned the batch just when the desk asked for it.
+    /// The transaction's id. `None` for a gap, or if the ledger pruned the batch before the desk could fetch the id.
     pub transaction: Option<TransactionId>,
-    /// At least one.
+    /// The party's movements. Never empty.
     pub movements: Vec<Movement>,
 }
 
@@ -121,7 +122,7 @@ struct TransactionEffect {
     parties: BTreeMap<Party, (PartyEffect, Vec<SettlementRecord>)>,
 }
 
-/// What some consecutive batches did to some parties.
+/// The accumulated effects of consecutive batches on a set of parties.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     transactions: BTreeMap<Sequence, TransactionEffect>,
@@ -134,7 +135,8 @@ impl Effects {
         self.outputs
     }
 
-    /// Adds the next update. All outputs of these parties from before `first` have been in earlier ones.
+    /// Adds the next update. Earlier updates must have covered all outputs of these parties that were created before
+    /// `first`.
     pub(super) fn add_update(&mut self, update: &Update, first: Sequence, parties: &BTreeSet<Party>) {
         let is_held = |output: &LiveOutput| parties.contains(&output.contract.holder());
         let consumed = update.consumed.iter().filter(|consumed| is_held(&consumed.output));
@@ -171,19 +173,19 @@ impl Effects {
         }
     }
 
-    /// The batches with transactions that have only consumed outputs, and so have not told their ids.
+    /// Returns the batches with transactions whose ids are unknown because they only consumed outputs.
     pub(super) fn unnamed_batches(&self) -> BTreeSet<u64> {
         self.transactions.values().filter(|effect| effect.id.is_none()).map(|effect| effect.batch).collect()
     }
 
-    /// Takes the ids of transactions from an update with records.
+    /// Fills in transaction ids from an update that includes records.
     pub(super) fn name_transactions(&mut self, update: &Update) {
         for record in &update.records {
             self.transactions.entry(record.sequence).and_modify(|effect| effect.id = Some(record.transaction));
         }
     }
 
-    /// In the ledger's order. `gaps` are those of the journal.
+    /// Converts the effects into postings, in log order. `gaps` are the journal's gaps.
     pub(super) fn into_postings(self, gaps: &[JournalGap]) -> Vec<(Party, Posting)> {
         let mut postings = Vec::new();
         for (sequence, TransactionEffect { time, batch, id, parties }) in self.transactions {

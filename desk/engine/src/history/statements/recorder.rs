@@ -1,7 +1,8 @@
-//! Follows the ledger's updates into the store of movements, beside the payments and never in their way.
+//! Records the ledger's updates in the movement store. Runs in the background, and never blocks payments.
 //!
-//! It works in rounds. Each begins with what the store has, so a round may be ended at any moment. The parties that are in step share
-//! one stream. Beside it, those that are behind read their past, and gaps get their sums from the ledger's state.
+//! The recorder works in rounds. Each round starts from the store's state, so it can be cancelled at any time. The
+//! parties that are up to date share one stream. Concurrently, the parties that are behind are backfilled, and the net
+//! change of each gap is computed from the ledger's state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,39 +25,41 @@ use crate::history::holdings::Holdings;
 use crate::history::journal::{HistoryPoint, Journal};
 use crate::history::names::Names;
 
-/// Movements wait this long for their commit, unless a statement needs them. Far below the shortest history of 10 s.
+/// How long movements are buffered before a commit, unless a statement needs them. Far below the shortest retention
+/// period of 10 s.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
-/// Progress without movements is written this rarely, because it can be made again.
+/// The interval at which progress without movements is saved. It can be long, because lost progress is simply reread.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Outputs that one commit takes, give or take a batch.
+/// The number of outputs that triggers a commit. The last batch may exceed it.
 const OUTPUTS_MAX: usize = 20_000;
-/// Events that are read from the journal together. Instructions wait for the journal meanwhile.
+/// The number of events per read from the journal. Each read blocks instructions from using the journal.
 const EVENTS_PER_READ: usize = 256;
-/// How long a node may send nothing although there are further batches. It is silent while it searches old ones, so the time doubles
-/// with each attempt that gets nothing, up to about an hour.
+/// How long a node may send nothing although there are further batches. A node is silent while it searches old batches,
+/// so the timeout doubles after each attempt that receives nothing, up to about an hour.
 const SILENCE: Duration = Duration::from_secs(2);
 const SILENCE_DOUBLINGS_MAX: u32 = 11;
 /// How long a commit waits for the journal, while the stream is not read.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Each failure of the disk is logged.
+/// The pause after a disk failure. It is long because every such failure is logged.
 const DISK_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 type Updates = BoxStream<'static, Result<Update, Problem>>;
 
-/// The ledger's head before the desk took its first instruction, and the parties of that time. A key that it makes later has no past.
+/// The ledger's head before the desk accepted its first instruction, and the parties followed at that time. A key that
+/// is generated later has no history.
 #[derive(Debug)]
 pub(crate) struct RecordingStart {
     head: Head,
     parties: BTreeSet<Party>,
 }
 
-/// What statements can be made of.
+/// The batches and parties for which statements can be generated.
 #[derive(Debug, Default)]
 pub(super) struct RecordedMovements {
     /// The last batch that the store has.
     pub(super) batch: u64,
-    /// The parties for which it has that batch, and knows all balances.
+    /// The parties that are recorded up to `batch`, and whose balances are all known.
     pub(super) parties: BTreeSet<Party>,
     /// Why the last round has failed, until the next one makes progress.
     pub(super) problem: Option<Problem>,
@@ -71,22 +74,22 @@ pub(super) struct Recorder {
     holdings: Arc<Holdings>,
     pub(super) store: MovementStore,
     pub(super) recorded: watch::Sender<RecordedMovements>,
-    /// The batch for which somebody has begun to wait last.
+    /// The batch that a caller most recently started waiting for.
     awaited: watch::Sender<u64>,
-    /// The streams in a row that were silent, of the parties in step and of those behind.
+    /// The number of consecutive stream timeouts, for the up-to-date parties and for the parties that are behind.
     silences: [AtomicU32; 2],
 }
 
-/// The reading of one stream.
+/// The progress of reading one update stream.
 struct Reading {
     pace: RecordingPace,
     parties: Arc<BTreeSet<Party>>,
-    /// The tag of the cluster's life.
+    /// The tag of the cluster's incarnation.
     life: u64,
-    /// Where the store is, and where the stream is.
+    /// The point up to which the store is committed. `next` is the point that the stream has reached.
     stored: HistoryPoint,
     next: HistoryPoint,
-    /// The head before `next`, and what has happened between the two points.
+    /// The head just before `next`. `effects` holds the changes between `stored` and `next`.
     head: Option<Head>,
     effects: Effects,
 }
@@ -128,7 +131,8 @@ impl Recorder {
         }
     }
 
-    /// Has a batch committed as soon as it is read, and waits for that. With a party, also until its balances are known.
+    /// Requests that `batch` be committed as soon as it is read, and waits for the commit. With a party, also waits
+    /// until the party's balances are known.
     pub(super) async fn until_recorded(&self, batch: u64, party: Option<&Party>) {
         self.awaited.send_replace(batch);
         let has = |recorded: &RecordedMovements| {
@@ -137,12 +141,12 @@ impl Recorder {
         drop(self.recorded.subscribe().wait_for(has).await);
     }
 
-    /// Waits for nodes that are down.
+    /// Captures the starting point for recording, retrying until a node responds.
     pub(super) async fn start(&self) -> RecordingStart {
         loop {
             match self.client.position(Consistency::Linearizable).await {
                 Ok(head) => return RecordingStart { head, parties: self.names.watch_followed().borrow().clone() },
-                // the follower reports it
+                // The follower reports the outage.
                 Err(_problem) => sleep(RETRY_PAUSE).await,
             }
         }
@@ -159,7 +163,7 @@ impl Recorder {
         }
     }
 
-    /// Returns without an error if the next round should begin at once.
+    /// Runs one round of recording. Returns `Ok` if the next round should start immediately.
     async fn round(&self, start: &RecordingStart) -> Result<(), Problem> {
         let (head, life) = (start.head, self.journal.life().await?.map(|life| life.tag()).unwrap_or_default());
         self.store.run(move |tables| tables.begin(&(head, life))).await?;
@@ -187,13 +191,14 @@ impl Recorder {
         };
         let changed = async { drop(watched.wait_for(|parties| *parties != wanted).await) };
         let caught_up = tokio::select! {
-            // first, because the follower notes a new party before it passes a batch of that party: so nothing is committed without it
+            // Poll `changed` first. The follower publishes a new party before it passes any batch of that party, so
+            // nothing is committed without the party.
             biased;
             () = changed => return Ok(()),
             ended = Box::pin(self.follow(Reading::new(RecordingPace::InStep, in_step, life, next))) => return ended,
             caught_up = Box::pin(beside) => caught_up?,
         };
-        // the others wait while these read what has come meanwhile
+        // The up-to-date parties wait while the backfilled parties read the batches that arrived in the meantime.
         match enrol().await? {
             RecordingProgress { next, behind: Some((from, parties)), .. } if !parties.is_disjoint(&caught_up) => {
                 self.catch_up(Reading::new(RecordingPace::Behind, parties, life, from), next).await
@@ -202,7 +207,8 @@ impl Recorder {
         }
     }
 
-    /// Takes back what the ledger is not known to have. A restore that has undone no event does not stop the journal.
+    /// Discards recorded movements that the ledger is not known to have. This is needed because a restore that rolled
+    /// back no event does not stop the journal.
     async fn forget_undone(&self, life: u64) -> Result<(), Problem> {
         let (newest, mut before) = (self.client.position(Consistency::Linearizable).await?, u64::MAX);
         let kept = loop {
@@ -287,7 +293,8 @@ impl Recorder {
         Ok(())
     }
 
-    /// The updates from where a reading begins. If that is pruned, notes the gap instead, and moves the reading to its end.
+    /// Opens the update stream at the next unread batch. If that batch was pruned, records the gap instead, advances
+    /// `progress` to the end of the gap, and returns `None`.
     async fn open(&self, reading: &mut Reading, end: Option<HistoryPoint>) -> Result<Option<Updates>, Problem> {
         match self.updates(reading, reading.next.batch, false).await {
             Err(pruned) if pruned.earliest_batch > Some(reading.next.batch) => {}
@@ -312,7 +319,7 @@ impl Recorder {
     }
 
     async fn updates(&self, reading: &Reading, from_batch: u64, with_records: bool) -> Result<Updates, Problem> {
-        // no party would mean all of them
+        // An empty list would select all parties.
         let nobody = reading.parties.is_empty().then(|| self.follower.nobody());
         let parties = reading.parties.iter().copied().chain(nobody).collect();
         self.client.updates(&Watch { from_batch, parties, with_records }).await
@@ -343,7 +350,8 @@ impl Recorder {
         written.await.map(|()| reading.stored = next)
     }
 
-    /// Records are asked for only where they are needed, because an open ledger sends those of all its parties.
+    /// Fetches the missing transaction ids. Records are requested only where needed, because a ledger that is not
+    /// private sends the records of all parties.
     async fn name_transactions(&self, reading: &Reading, effects: &mut Effects) -> Result<(), Problem> {
         let batches = effects.unnamed_batches();
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(()) };
@@ -358,7 +366,7 @@ impl Recorder {
         }
     }
 
-    /// Finds what has moved in a party's last gap: the difference between what it holds and what is recorded.
+    /// Computes the net change in a party's last gap, as the difference between its holdings and its recorded balances.
     async fn sum_gap(&self, party: Party) -> Result<(), Problem> {
         let ((sums, head), mut held) = (self.holdings.sums_with_head(&party).await?, AssetBalances::new());
         for (asset, sum) in sums {

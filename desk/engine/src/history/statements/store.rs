@@ -1,4 +1,4 @@
-//! The file of the movements: an SQLite database that one worker reads and writes, and its tables.
+//! The movement store: an SQLite database that a single worker reads and writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,11 +17,12 @@ use crate::base::sqlite::{Database, Schema, decoded, in_transaction, integer, is
 use crate::history::journal::HistoryPoint;
 use crate::model::record::time_text;
 
-/// Its name in the data directory.
+/// The movement store's file name in the data directory.
 const FILE: &str = "movements.sqlite";
 const SCHEMA: Schema =
     Schema { name: "movements", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
-/// Of the heads without movements, one is kept for each such period, in milliseconds: a restore then costs at most an hour's reading.
+/// While there are no movements, one head is retained per period of this length, so that a restore requires rereading
+/// at most an hour of history.
 const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
 
 const TABLES: &str = "
@@ -45,15 +46,16 @@ const TABLES: &str = "
 const AFTER_DAMAGE: &str = "If the file is corrupt, restore it from a backup. Alternatively, move it away with its \
     -wal and -shm files, and the desk rebuilds it from the history that the ledger retains";
 
-/// A head on which the store depends, and the tag of the cluster's life in which it was read.
+/// A head on which the stored movements depend, and the tag of the cluster incarnation in which it was read.
 pub(super) type Checkpoint = (Head, u64);
 
-/// A place in the ledger's history. Times never run backwards, so both parts grow together.
+/// A point in the ledger's history, as a log time and a log position. Log time never decreases, so both sort the same
+/// way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Cut(pub(super) LogTime, pub(super) Sequence);
 
 impl Cut {
-    /// Before all that has this time.
+    /// Returns the point before all transactions that have this log time.
     pub(super) const fn at(time: LogTime) -> Self {
         Self(time, Sequence::new(0))
     }
@@ -70,34 +72,35 @@ impl Cut {
 /// Batches that the ledger pruned before a party's movements in them were recorded. The encoding is part of the format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct MovementGap {
-    /// Where it begins.
+    /// The start of the gap.
     pub from: HistoryPoint,
-    /// Where it ends.
+    /// The end of the gap.
     pub until: HistoryPoint,
-    /// The sum of the missing movements; `None` until the ledger's state has told it. Statements wait for that.
+    /// The net change of the missing movements, or `None` until it is computed from the ledger's state. Statements wait
+    /// until then.
     pub(super) change: Option<AssetBalances>,
 }
 
 impl MovementGap {
-    /// Whether nobody knows the balances at this moment.
+    /// Whether `time` is inside the gap, so that the balances at that time are unknown.
     pub(super) fn hides(&self, moment: LogTime) -> bool {
         self.from.time < moment && moment <= self.until.time
     }
 }
 
-/// How far the wanted parties are recorded.
+/// How far the movements of the followed parties have been recorded.
 #[derive(Debug)]
 pub(super) struct RecordingProgress {
     pub(super) next: HistoryPoint,
-    /// Those that go on at `next`.
+    /// The parties whose recording continues at `next`.
     pub(super) in_step: BTreeSet<Party>,
-    /// The others that are furthest behind, and where they go on.
+    /// The parties that are furthest behind, and the point at which their recording continues.
     pub(super) behind: Option<(HistoryPoint, BTreeSet<Party>)>,
-    /// Those in step whose last gap lacks its sum.
+    /// The up-to-date parties for whose last gap the net change is not known yet.
     pub(super) unsummed: BTreeSet<Party>,
 }
 
-/// Whose progress a write moves.
+/// Selects whose progress a write advances: the up-to-date parties, or the parties being backfilled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecordingPace {
     InStep,
@@ -110,7 +113,8 @@ pub(crate) struct MovementStore {
 }
 
 impl MovementStore {
-    /// With `set_aside_at`, an existing file is renamed after that time, and a new one begins.
+    /// Opens the store. With `set_aside_at`, an existing file is renamed with that timestamp, and a new store is
+    /// created.
     pub(crate) fn open(disk: &dyn DeskDisk, folder: &Path, set_aside_at: Option<LogTime>) -> Result<Self, DeskFault> {
         let path = &folder.join(FILE);
         match set_aside_at {
@@ -124,7 +128,7 @@ impl MovementStore {
         Database::open(disk, path, &SCHEMA, |_connection, _format| Ok(())).map(|(database, ())| Self { database })
     }
 
-    /// Runs a job in a transaction of its own, after all that were given before it.
+    /// Runs a job in its own database transaction, after all previously submitted jobs.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&MovementTables<'_>) -> Result<T> + Send + 'static,
@@ -143,9 +147,9 @@ impl MovementStore {
 #[derive(Debug)]
 pub(super) struct MovementTables<'a>(&'a Connection);
 
-/// Reads.
+/// Queries that read the movement store.
 impl MovementTables<'_> {
-    /// What a party held before a cut that is in no gap.
+    /// Returns a party's balances just before `cut`, which must not be inside a gap.
     pub(super) fn balances(&self, party: &Party, cut: Cut) -> Result<AssetBalances> {
         let (mut balances, mut after) = (AssetBalances::new(), Vec::new());
         let next_asset = "SELECT asset FROM sums WHERE party = ? AND asset > ? ORDER BY asset LIMIT 1";
@@ -158,7 +162,7 @@ impl MovementTables<'_> {
         Ok(balances)
     }
 
-    /// Hands a party's postings between two cuts to `take` in their order, until that returns false.
+    /// Calls `visit` with each of a party's postings in the range, in log order, until `visit` returns `false`.
     pub(super) fn postings(
         &self,
         party: &Party,
@@ -178,13 +182,13 @@ impl MovementTables<'_> {
         Ok(())
     }
 
-    /// Oldest first.
+    /// Returns a party's gaps, oldest first.
     pub(super) fn gaps(&self, party: &Party) -> Result<Vec<MovementGap>> {
         let mut statement = self.0.prepare_cached("SELECT gap FROM gaps WHERE party = ? ORDER BY batch")?;
         statement.query_map([party.as_bytes()], decoded)?.collect()
     }
 
-    /// Whether it knows a party's balances after a batch.
+    /// Whether the store can determine a party's balances after `batch`.
     pub(super) fn knows(&self, party: &Party, batch: u64) -> Result<bool> {
         let query = "SELECT coalesce(behind, next) FROM parties, progress WHERE party = ?";
         let hides =
@@ -209,7 +213,7 @@ impl MovementTables<'_> {
         self.one("SELECT next FROM progress", [])
     }
 
-    /// Each party, and where it goes on unless it is in step.
+    /// Returns each party with the point at which its backfill continues, or `None` if the party is up to date.
     fn parties(&self) -> Result<BTreeMap<Party, Option<HistoryPoint>>> {
         let mut parties = BTreeMap::new();
         for party in self.0.prepare_cached("SELECT party FROM parties")?.query_map([], decoded::<Party>)? {
@@ -224,9 +228,10 @@ impl MovementTables<'_> {
     }
 }
 
-/// Writes.
+/// Operations that modify the movement store.
 impl MovementTables<'_> {
-    /// Lets a new store begin after a head. Parties with a past read that by themselves.
+    /// Initialises a new store to start after the checkpoint's head. Parties with earlier history are backfilled
+    /// separately.
     pub(super) fn begin(&self, checkpoint: &Checkpoint) -> Result<()> {
         if self.next()?.is_some() {
             return Ok(());
@@ -235,7 +240,8 @@ impl MovementTables<'_> {
         self.set_next(&HistoryPoint::after_head(&checkpoint.0))
     }
 
-    /// Notes whose movements are recorded from now on. `pastless` are keys that the desk has just made.
+    /// Sets the parties whose movements are recorded from now on. `new_parties` have newly generated keys, and so need
+    /// no backfill.
     pub(super) fn enrol(&self, wanted: &BTreeSet<Party>, pastless: &BTreeSet<Party>) -> Result<RecordingProgress> {
         let (next, known) = (self.next()?.unwrap_or(HistoryPoint::BEGINNING), self.parties()?);
         for (party, _) in known.iter().filter(|(party, behind)| behind.is_none() && !wanted.contains(party)) {
@@ -258,7 +264,7 @@ impl MovementTables<'_> {
         Ok(RecordingProgress { next, in_step, behind: behind.into_values().next(), unsummed })
     }
 
-    /// Adds the next postings, which are in the ledger's order.
+    /// Appends postings, which must be in log order.
     pub(super) fn add_postings(&self, postings: &[(Party, Posting)]) -> Result<()> {
         let mut changes = BTreeMap::<_, BTreeMap<u64, (Cut, AssetBalance)>>::new();
         for (party, posting) in postings {
@@ -302,20 +308,22 @@ impl MovementTables<'_> {
         self.execute("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", row)
     }
 
-    /// Two gaps become one while the sum of the first is not known, because only their common sum can be found.
+    /// Records a gap. It is merged with a previous gap whose net change is still unknown, because only their combined
+    /// change can be computed.
     pub(super) fn add_gap(&self, party: &Party, from: HistoryPoint, until: HistoryPoint) -> Result<()> {
         let from = self.unsummed_gap(party)?.map_or(from, |earlier| earlier.from);
         self.set_gap(party, &MovementGap { from, until, change: None })
     }
 
-    /// Gives the party's last gap the sum that makes its balances at a cut those of the ledger.
+    /// Sets the net change of the party's last gap, so that the recorded balances at `cut` equal the holdings on the
+    /// ledger.
     pub(super) fn sum_gap(&self, party: &Party, cut: Cut, mut held: AssetBalances) -> Result<()> {
         let Some(gap) = self.unsummed_gap(party)? else { return Ok(()) };
         self.balances(party, cut)?.into_iter().for_each(|(asset, recorded)| add_to(&mut held, asset, -recorded));
         self.set_gap(party, &MovementGap { change: Some(held), ..gap })
     }
 
-    /// Forgets all after a point, because the ledger may no longer have it.
+    /// Deletes everything after `valid_until`, because the ledger may have rolled it back.
     pub(super) fn rewind(&self, kept: HistoryPoint) -> Result<()> {
         let earlier = |one: HistoryPoint, other: HistoryPoint| if other.batch < one.batch { other } else { one };
         let next = self.next()?.unwrap_or(HistoryPoint::BEGINNING);

@@ -1,4 +1,4 @@
-//! What the book hands out to be tried on the ledger, and how it takes that back.
+//! Starts and ends settlement attempts for the instructions in the book.
 
 use ledger::{Leg, Party, SettlementReference, TermsId};
 
@@ -12,7 +12,7 @@ use crate::model::request::KeptAction;
 use crate::settle::resolver::Commitment;
 use crate::settle::swap::DeskSwap;
 
-/// Attempts under way at most: enough to fill the transactions of all strategies.
+/// The maximum number of attempts in flight, which is enough to fill the transactions of every strategy.
 const ATTEMPTS_MAX: usize = 4_096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(in crate::instructions) enum AttemptKind {
     Retraction,
 }
 
-/// What brings an instruction, or a matched pair, a step further.
+/// The next ledger operation for an instruction or a matched pair.
 #[derive(Debug, Clone)]
 pub(in crate::instructions) enum AttemptWork {
     /// A payment or an issue.
@@ -34,12 +34,12 @@ pub(in crate::instructions) enum AttemptWork {
     Retract((Party, TermsId)),
 }
 
-/// Instructions that nothing else touches until [`Book::end_attempt`].
+/// A settlement attempt. Its instructions are reserved until [`Book::end_attempt`].
 #[derive(Debug)]
 pub(in crate::instructions) struct Attempt {
-    /// As they were when it began.
+    /// Copies of the instructions from when the attempt started.
     pub(in crate::instructions) entries: Vec<QueuedInstruction>,
-    /// What is reserved for it.
+    /// The funds that are reserved for the attempt.
     needs: Vec<Need>,
 }
 
@@ -48,7 +48,7 @@ impl Book {
         self.attempts < ATTEMPTS_MAX && (self.queues.has_changed() || !self.to_retract.is_empty())
     }
 
-    /// Whether what lacks funds may be about to get them.
+    /// Whether work is in progress that may soon fund an unfunded instruction.
     pub(in crate::instructions) fn is_busy(&self) -> bool {
         self.attempts > 0 || self.has_work() || self.queues.funds.is_being_read()
     }
@@ -75,7 +75,7 @@ impl Book {
         begun
     }
 
-    /// The needs have to be reserved.
+    /// Starts an attempt for these instructions. The caller must already have reserved `needs`.
     pub(in crate::instructions) fn begin_attempt(
         &mut self,
         numbers: &[u64],
@@ -96,7 +96,8 @@ impl Book {
         Attempt { entries, needs }
     }
 
-    /// Call it only when nothing that the attempt has sent can still happen, and the book knows what has.
+    /// Ends an attempt and releases its funds. Call this only when nothing that the attempt submitted can still commit,
+    /// and the book has applied everything that did.
     pub(in crate::instructions) fn end_attempt(&mut self, attempt: Attempt, failure: Option<&str>) {
         self.attempts = self.attempts.checked_sub(1).expect("every attempt that ends has begun");
         attempt.needs.into_iter().for_each(|need| self.queues.funds.release(need));
@@ -107,7 +108,7 @@ impl Book {
         }
     }
 
-    /// `None` while it waits for a match.
+    /// Returns the next ledger operation for an instruction, or `None` while it waits for a match.
     pub(in crate::instructions) fn work_of(&self, number: u64) -> Option<AttemptWork> {
         let entry = &self.entries.get(&number)?.entry;
         let (own, deliver) = ((entry.party(), entry.reference.clone()), entry.details.deliver);
@@ -121,7 +122,7 @@ impl Book {
             (KeptAction::Swap, _) => swap(entry, entry.references().pop()?),
             (KeptAction::Trade, Some((SideId::Kept(partner), _))) => {
                 let partner = &self.entries.get(partner)?.entry;
-                // the seller's terms, as between two desks
+                // Use the seller's terms, as a trade between two desks does.
                 let (seller, buyer) = if entry.details.is_purchase() { (partner, entry) } else { (entry, partner) };
                 swap(seller, (buyer.party(), buyer.reference.clone()))
             }
@@ -133,7 +134,7 @@ impl Book {
         })
     }
 
-    /// The legs that this desk has to fund for it.
+    /// Returns the legs that this desk must fund for an instruction.
     pub(super) fn paid_legs(&self, number: u64) -> Option<Vec<Leg>> {
         Some(match self.work_of(number)? {
             AttemptWork::Commit(_, _, Commitment::Pay(leg)) => vec![leg],

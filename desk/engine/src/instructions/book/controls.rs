@@ -1,4 +1,4 @@
-//! How the book takes in the ledger's markers, and what it has to share.
+//! Merges the ledger's control markers into the book, and tracks the changes that still have to be published.
 
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, NoteId, Party, SettlementReference};
@@ -22,7 +22,7 @@ impl Book {
         }
     }
 
-    /// Places a hold in the given way. One that repeats an existing hold adds nothing to the history.
+    /// Places a hold by calling `place_hold`. Repeating an existing hold adds nothing to the history.
     pub(in crate::instructions) fn hold(
         &mut self,
         number: u64,
@@ -38,7 +38,7 @@ impl Book {
         self.save(number);
     }
 
-    /// Stores a change that is no step of the instruction's history.
+    /// Marks an instruction to be stored, without adding a step to its history.
     pub(in crate::instructions) fn save(&mut self, number: u64) {
         self.stale.insert(number);
         self.changed.insert(number);

@@ -1,4 +1,5 @@
-//! What the ledger's events do to the book. They alone say that an instruction has settled, whoever has sent the transaction.
+//! Applies ledger events to the book. Only an event can mark an instruction as settled, regardless of who submitted the
+//! transaction.
 
 use flaws::{Flaw, is_planted};
 use ledger::{EventKind, NoteId};
@@ -13,7 +14,7 @@ use crate::model::position::ReaderPosition;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 impl Book {
-    /// Applies an event. It may be applied twice, and one about the desk's own offer also late.
+    /// Applies an event. Idempotent, and tolerates late events about the desk's own offers.
     pub(in crate::instructions) fn apply(&mut self, record: &SettlementRecord) {
         if record.event != EventKind::Proposed && !is_planted(Flaw::ArrivalUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
@@ -51,7 +52,7 @@ impl Book {
             open.entry.report_exception(stop, transaction, self.now);
             self.changed.insert(number);
         }
-        // an amendment may have changed its legs since
+        // An amendment may have changed the instruction's legs since the proposal.
         let is_proposal =
             open.entry.is_proposed_by(record) || (open.proposed.is_some() && open.proposed == record.terms);
         if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
@@ -63,7 +64,7 @@ impl Book {
             open.entry.is_offered = open.open_offers().count() > 0;
             self.stale.insert(number);
             if is_open {
-                // it stands for an offer, so that a stop withdraws it
+                // Treat the proposal as an offer, so that a hold or cancellation withdraws it.
                 open.proposed = Some(terms);
                 return;
             }
@@ -71,7 +72,7 @@ impl Book {
         if !open.entry.has_settled_as(record) {
             let what = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
             let why = format!("its reference was used for {what}, in transaction {transaction}. Cancel it");
-            // this says more than any other hold of the desk's
+            // This reason is more informative than any other hold that the desk placed, so it replaces that hold.
             if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(why.clone())) {
                 open.entry.hold = None;
             }
@@ -94,7 +95,7 @@ impl Book {
         }
     }
 
-    /// Forgets the offers, while no instruction is open and no event is read.
+    /// Discards the known offers. Used while no instruction is open and events are not being read.
     pub(in crate::instructions) fn forget_offers(&mut self) {
         std::mem::take(&mut self.offers)
             .into_keys()
@@ -102,7 +103,7 @@ impl Book {
         self.offers_by_terms.clear();
     }
 
-    /// Tells the queues of a new payment or issue that has not waited for funds itself.
+    /// Notifies the queues of a new payment or issue, unless that payment itself was waiting for funds.
     fn note_funding(&mut self, record: &SettlementRecord) {
         let is_new = record.position > self.newest_position;
         self.newest_position = self.newest_position.max(record.position);

@@ -1,4 +1,4 @@
-//! What the book shows to netting, and how it hands out the sets that netting has chosen.
+//! Provides netting with candidates from the book, and starts attempts for the sets that netting chooses.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::instructions::steps::HistoryEvent;
 use crate::settle::resolver::Commitment;
 
 impl OpenEntry {
-    /// Whether a settlement that is found now is one of netting.
+    /// Whether a settlement of this instruction that is observed now should be attributed to netting.
     pub(super) fn is_being_netted(&self) -> bool {
         self.attempt.map_or_else(|| self.was_just_chosen(), |kind| kind == AttemptKind::Netted)
     }
@@ -25,7 +25,8 @@ impl OpenEntry {
 }
 
 impl Book {
-    /// The settlements that might be netted now, with their funds. `can_lend` says whether a leg's strategy can.
+    /// Returns the settlements that could be netted now, with their funds. `can_reserve` says whether a leg's strategy
+    /// can reserve funds for netting.
     pub(in crate::instructions) fn netting_window(&mut self, can_lend: impl Fn(&Leg) -> bool) -> NettingWindow {
         let proceeds = |rank: Rank| {
             let legs = self.entries.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
@@ -60,7 +61,8 @@ impl Book {
         Some(NettingCandidate { rank, since: entry.history.first().map_or(self.now, |step| step.time), legs, trade })
     }
 
-    /// Begins the attempt of a set, unless one of them has changed since the window, or the funds no longer cover them.
+    /// Starts the attempt for a netting set, unless a member has changed since the window was built, or the funds no
+    /// longer cover the set.
     pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<Attempt> {
         let is_same =
             |chosen: &NettingCandidate| self.candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);

@@ -1,4 +1,5 @@
-//! What holds, releases, approvals and amendments do to an instruction's controls, and what follows from those of other desks.
+//! Applies holds, releases, approvals and amendments to an instruction's controls, and merges the controls of other
+//! desks.
 
 use std::collections::BTreeSet;
 
@@ -13,22 +14,22 @@ use crate::model::control::{
     Approval, BoundTerms, Control, ControlChain, ControlReplica, Hold, HoldLevel, HoldSource, Stop,
 };
 
-/// The newest authors that a marker names, which bounds its size.
+/// The maximum number of authors in a marker, which bounds the marker's size. The newest authors are included.
 const SHARED_AUTHORS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::instructions) struct InstructionControls {
-    /// One for each reference, or none while all have the default.
+    /// One replica per reference, or empty while all controls have their default values.
     pub(in crate::instructions) replicas: Vec<ControlReplica>,
     pub(in crate::instructions) amendment: Option<LastAmendment>,
-    /// Says how its reference has settled despite a stop.
+    /// A description of the settlement, if the reference settled despite a stop.
     pub(in crate::instructions) exception: Option<String>,
 }
 
-/// Who knows an instruction's amended terms.
+/// The source of an instruction's latest amendment, and the tokens that have seen the amended terms.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::instructions) struct LastAmendment {
-    /// The file that has made the amendment. Its approval is an approval of the amended terms.
+    /// The file that made the amendment. Approving that file approves the amended terms.
     file: Option<u64>,
     pub(in crate::instructions) seen_by: BTreeSet<String>,
 }
@@ -48,7 +49,7 @@ impl<'a> Actor<'a> {
 }
 
 impl QueuedInstruction {
-    /// The controls of all its references together.
+    /// Returns the merged controls of all of the instruction's references.
     pub(in crate::instructions) fn control(&self) -> Control {
         self.controls.replicas.iter().fold(Control::default(), |all, replica| all.join(&replica.control))
     }
@@ -58,7 +59,7 @@ impl QueuedInstruction {
         control.stop(control.terms.is_some().then(|| self.terms_digest()))
     }
 
-    /// Whether the ledger may be missing a change of its controls.
+    /// Whether the ledger may be missing a change to the instruction's controls.
     pub(in crate::instructions) fn is_pending(&self) -> bool {
         self.controls.replicas.iter().any(|replica| replica.is_pending)
     }
@@ -67,13 +68,13 @@ impl QueuedInstruction {
         self.controls.replicas.iter().any(|replica| !replica.control.holds.is_empty())
     }
 
-    /// All its holds, beginning with the highest level.
+    /// Returns all holds on the instruction, highest level first.
     pub(in crate::instructions) fn holds(&self) -> Vec<HoldReason> {
         let requested = self.control().holds.into_values().rev().map(|hold| HoldReason::Caller(hold.by, hold.source));
         requested.chain(self.hold.clone()).collect()
     }
 
-    /// The desk's own hold becomes the actor's, which a release after a restore leaves alone.
+    /// Places the actor's hold. It replaces the desk's own hold, and is not lifted by the bulk release after a restore.
     pub(in crate::instructions) fn place_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         self.hold = None;
         for replica in self.replicas() {
@@ -81,14 +82,16 @@ impl QueuedInstruction {
         }
     }
 
-    /// Handles a repeated submission on hold. A released instruction stays released, but a response that shows a hold acknowledges one.
+    /// Handles a resubmission that requests a hold. A released instruction stays released. If the response will show a
+    /// hold, the actor's hold is placed too, because that response acknowledges it.
     pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         if !self.holds().is_empty() || self.stop() == Some(Stop::OtherTerms) {
             self.place_hold(actor, now);
         }
     }
 
-    /// The holds that a release lifts: the highest that the actor may. A file lifts only the holds of files.
+    /// Returns the holds that a release by `actor` lifts: the highest that the actor is permitted to lift. A file lifts
+    /// only holds placed by files.
     pub(in crate::instructions) fn releasable(&self, actor: Actor<'_>) -> Vec<HoldLevel> {
         let holds = self.control().holds.into_iter().rev();
         let allowed = holds.filter(|(level, _)| *level <= actor.level || is_planted(Flaw::AnyoneReleasesHold));
@@ -136,7 +139,8 @@ impl QueuedInstruction {
         }
     }
 
-    /// Binds its references to its amended terms. If another desk has made the same amendment, that one's approval counts.
+    /// Binds the instruction's references to its amended terms. If another desk has made the same amendment, that
+    /// desk's approval applies.
     pub(in crate::instructions) fn bind_amended_terms(&mut self, file: Option<u64>, now: LogTime) {
         let bound = self.control().terms;
         if bound.as_ref().is_some_and(|bound| bound.approval != Approval::NotNeeded) {
@@ -149,7 +153,7 @@ impl QueuedInstruction {
         );
     }
 
-    /// Gives an instruction of format 1 its controls. It changes no other.
+    /// Creates the controls of an instruction that was stored in format 1. Other instructions are unchanged.
     pub(in crate::instructions) fn upgrade(&mut self, level_of: impl Fn(&str) -> HoldLevel, now: LogTime) {
         if !self.controls.replicas.is_empty() {
             return;
@@ -165,7 +169,7 @@ impl QueuedInstruction {
         }
     }
 
-    /// Merges the ledger's markers of its references, and adds what is new to its history.
+    /// Merges the ledger's markers for the instruction's references, and records any change in its history.
     pub(in crate::instructions) fn merge_controls(&mut self, chains: &[ControlChain], now: LogTime) {
         let before = self.control();
         self.controls.replicas.resize_with(chains.len(), ControlReplica::default);
@@ -179,7 +183,7 @@ impl QueuedInstruction {
         }
     }
 
-    /// Records that its reference has settled although it was stopped.
+    /// Records that the instruction's reference settled although the instruction was stopped.
     pub(in crate::instructions) fn report_exception(&mut self, stop: Stop, transaction: TransactionId, now: LogTime) {
         if self.controls.exception.is_none() && !is_planted(Flaw::ExceptionUnreported) {
             let what = format!("its reference settled in transaction {transaction} although it was {}", stop.words());

@@ -1,11 +1,12 @@
-//! Chooses the sets of a window that settle together. It computes, and touches nothing.
+//! Chooses the sets of netting candidates that settle together. This is a pure computation without side effects.
 //!
 //! Invariants:
-//! 1. A set has only parties that may see each other's trades, and falls into no parts without a common party.
-//! 2. No set could settle gross. What can is left to the queues, which go by priority and age.
-//! 3. A set uses funds that are saved for another settlement only for a circle that weighs more than that one.
+//! 1. A set contains only parties that may see each other's trades, and is connected through common parties.
+//! 2. No set could settle gross. Whatever can is left to the queues, which order by priority and age.
+//! 3. A set uses funds that are reserved for another settlement only for a cycle that outweighs that settlement.
 //! 4. The funds cover all sets in any order.
-//! 5. A candidate has no influence on those with which it shares no funds, nor on any if nothing could fund it.
+//! 5. A candidate does not affect candidates with which it shares no funds. A candidate that cannot be funded affects
+//!    no others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,16 +19,16 @@ use crate::instructions::candidates::{NettingCandidate, NettingWindow, net_debit
 use crate::instructions::funds::{Account, Need};
 use crate::instructions::queues::Rank;
 
-/// Only gross settlement, and what else needs no search.
+/// A solver budget that allows only gross settlement and other steps that need no search.
 const NO_SEARCH: Budget = Budget { work: 0, trades_max: usize::MAX };
 
-/// The solver's tolerances hide a weight that is so many times smaller than another.
+/// The ratio between two weights above which the solver's numerical tolerances hide the smaller one.
 const TIER_RATIO: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct NettingRules {
     pub(super) units: BTreeMap<AssetType, UnitValue>,
-    /// Where counterparties are kept apart: the parties that have agreed to see each other's trades.
+    /// If the ledger separates counterparties, the groups of parties that have agreed to see each other's trades.
     pub(super) groups: Option<Vec<BTreeSet<Party>>>,
     pub(super) trades_max: usize,
     pub(super) deadline: Instant,
@@ -35,7 +36,7 @@ pub(super) struct NettingRules {
 
 type Set<'a> = Vec<&'a NettingCandidate>;
 
-/// Whether a choice may use saved funds for others than their savers.
+/// Whether netting may use reserved funds for settlements other than the one that reserved them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Savings {
     Open,
@@ -64,7 +65,7 @@ pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<Ne
     sets
 }
 
-/// The parts that have no account in common from which any candidate pays.
+/// Splits the candidates into components that share no account from which any candidate pays.
 fn competing(set: Set<'_>) -> Vec<Set<'_>> {
     let paying: BTreeSet<Account> = set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
     connected_by(set, |leg| {
@@ -77,7 +78,8 @@ fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
     candidate.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).collect()
 }
 
-/// The candidates that may share a transaction: all; or those of each group, and then of each pair that is in no group.
+/// Returns the sets of candidates that may share a transaction. Without groups, there is one set. Otherwise there is
+/// one per group, and then one per pair of parties that is in no group.
 fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<Set<'a>> {
     let Some(groups) = groups else { return vec![candidates.iter().collect()] };
     let mut pairs = BTreeMap::<BTreeSet<Party>, Set<'a>>::new();
@@ -94,12 +96,12 @@ fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Part
     scopes
 }
 
-/// The parts that have no party in common, each in the order of the set.
+/// Splits a set into components that have no party in common, preserving the candidates' order.
 fn connected(set: Set<'_>) -> Vec<Set<'_>> {
     connected_by(set, |leg| [leg.payer, leg.receiver])
 }
 
-/// The parts whose legs have no key in common.
+/// Splits a set into components whose legs have no key in common.
 fn connected_by<K: Ord + Copy>(set: Set<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<Set<'_>> {
     let mut parents = BTreeMap::<K, K>::new();
     let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
@@ -118,7 +120,8 @@ fn connected_by<K: Ord + Copy>(set: Set<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -
     parts.into_values().collect()
 }
 
-/// Whether some of them wait for each other's proceeds in a circle. Without one, any set that can settle can settle gross.
+/// Whether some trades wait for each other's proceeds in a cycle. Without a cycle, any set that can settle can also
+/// settle gross.
 fn has_circle(gridlock: &Gridlock) -> bool {
     let mut drawers = vec![0_usize; gridlock.balances.len()];
     gridlock.trades.iter().flat_map(|trade| &trade.legs).for_each(|leg| drawers[leg.from] += 1);
@@ -139,9 +142,9 @@ fn has_circle(gridlock: &Gridlock) -> bool {
 struct Chooser<'a> {
     window: &'a NettingWindow,
     rules: &'a NettingRules,
-    /// Those of the part that is being resolved.
+    /// The weights of the component that is being resolved.
     weights: Weights<'a>,
-    /// What the sets so far take.
+    /// The funds that the sets chosen so far debit from each account.
     spent: BTreeMap<Account, i128>,
 }
 
@@ -162,7 +165,8 @@ impl<'a> Chooser<'a> {
         }
     }
 
-    /// Chooses among a part. If far heavier candidates all settle by themselves, also returns the others, to be weighed without them.
+    /// Chooses the sets of one component. If the much heavier candidates can all settle on their own, also returns the
+    /// lighter candidates, which are then weighted separately.
     fn choose_heaviest(&mut self, part: Set<'a>) -> (Vec<Set<'a>>, Set<'a>) {
         self.weights = Weights::among(&part, &self.rules.units, self.window.now);
         let heaviest = part.iter().map(|it| self.weights.of(it)).max().unwrap_or_default();
@@ -197,7 +201,7 @@ impl<'a> Chooser<'a> {
         }
         let is_late = || Instant::now() >= self.rules.deadline;
         let best = gridlock.resolve(Budget::for_trades(part.len(), self.rules.trades_max), &is_late);
-        // gross settlement has no limit on its trades, and what it leaves is looked at again
+        // Prefer gross settlement, which has no limit on the number of trades. Netting runs again on whatever remains.
         if best.weight < gross_weight && self.window.is_before_gross {
             return Vec::new();
         }
@@ -210,7 +214,8 @@ impl<'a> Chooser<'a> {
         set.iter().map(|candidate| u128::from(self.weights.of(candidate))).sum()
     }
 
-    /// What the sets so far leave of an account: to its saver, and to others.
+    /// Returns the funds that remain in an account after the sets chosen so far: first for the reservation holder, then
+    /// for other settlements.
     fn funds(&self, account: &Account) -> [u128; 2] {
         let Some(held) = self.window.accounts.get(account) else { return [0; 2] };
         let spent = self.spent.get(account).copied().unwrap_or_default();
@@ -222,7 +227,8 @@ impl<'a> Chooser<'a> {
         Some(&self.window.accounts.get(account)?.saving.as_ref()?.0)
     }
 
-    /// Each part that shares no account with the rest is judged alone. Otherwise any circle would carry small settlements past a saver.
+    /// Whether the set uses reserved funds only where permitted. Each component that shares no account with the rest is
+    /// checked alone, because otherwise any cycle would let small settlements overtake a reservation holder.
     fn is_fair(&self, set: &[&NettingCandidate]) -> bool {
         let parts = connected_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
         parts.iter().all(|part| {
@@ -237,7 +243,8 @@ impl<'a> Chooser<'a> {
         })
     }
 
-    /// Protected savings lie in an account of their own, from which a further leg of their saver fetches them.
+    /// Builds the solver's input. Protected reservations are modelled as separate accounts, from which an extra leg of
+    /// the reservation holder draws.
     fn gridlock(&self, set: &[&NettingCandidate], savings: Savings) -> Gridlock {
         let (mut gridlock, mut places) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
         for candidate in set {

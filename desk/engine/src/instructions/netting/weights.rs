@@ -1,4 +1,4 @@
-//! What settling is worth: the value, weighed by priority and age.
+//! The weight of a netting candidate: its value, scaled by priority and age.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use num_traits::ToPrimitive;
 use crate::instructions::candidates::NettingCandidate;
 use crate::instructions::matching::{is_currency, security_and_cash};
 
-/// Each day of waiting adds the value once more, for so many days at most.
+/// Each day of waiting adds a candidate's value to its weight once more, for at most `AGE_DAYS_MAX` days.
 const DAY_SECONDS: u64 = 86_400;
 const AGE_DAYS_MAX: u64 = 30;
-/// Each step of priority doubles the weight.
+/// The lowest priority. Each step above it doubles the weight.
 const LAST_PRIORITY: u8 = 9;
 /// The solver's weight of the heaviest candidate is below 2 to this power, so that it is exact as a float.
 const WEIGHT_BITS: f64 = 52.0;
 
-/// What an asset's quantities are worth.
+/// The decimals and rate that convert an asset's quantities into a value.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct UnitValue {
     pub(super) decimals: u8,
@@ -35,7 +35,7 @@ pub(super) struct Weights<'a> {
 }
 
 impl<'a> Weights<'a> {
-    /// Only the candidates of `part` set prices and the scale.
+    /// Creates the weights for one component. Only the candidates in `component` determine the prices and the scale.
     pub(super) fn among(part: &[&NettingCandidate], units: &'a BTreeMap<AssetType, UnitValue>, now: LogTime) -> Self {
         let mut weights = Self { units, now, prices: BTreeMap::new(), scale: 0.0 };
         for [security, cash] in
@@ -50,7 +50,8 @@ impl<'a> Weights<'a> {
         Self { scale: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
     }
 
-    /// The weight for the solver. It is never zero, and saturates for a heavier candidate from outside the part.
+    /// Returns a candidate's integer weight for the solver. It is never zero, and saturates for a heavier candidate
+    /// from outside the component.
     pub(super) fn of(&self, candidate: &NettingCandidate) -> u64 {
         (self.exact(candidate) * self.scale.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
     }

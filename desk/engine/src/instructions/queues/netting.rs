@@ -1,10 +1,10 @@
-//! What netting has to look at in the queues, and when gross settlement waits for it.
+//! Selects the queued settlements that netting examines, and decides when gross settlement pauses for netting.
 //!
-//! Funds that one settlement has taken are lost to a better set. So netting looks first when many become ready
-//! together, and when new funds arrive for waiting ones.
+//! Funds that one gross settlement uses are no longer available to a better netting set. Netting therefore runs first
+//! when many settlements become ready together, and when new funds arrive for waiting settlements.
 //!
-//! A window begins with what has changed, and follows the proceeds of each settlement to those that lack them. So its cost does not
-//! grow with what waits.
+//! A netting window starts from recent changes (the *seeds*), and follows the proceeds of each settlement to the
+//! settlements that need them. Its cost therefore does not grow with the queues.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,43 +13,45 @@ use tokio::time::Instant;
 use super::{LAST_RANK, Queues, Rank};
 use crate::instructions::funds::Account;
 
-/// Settlements in one window at most: four transactions' worth.
+/// The maximum number of settlements in one netting window, which is enough for four transactions.
 const WINDOW_MAX: usize = 1_024;
-/// Changes with which one window begins at most. The others begin the next.
+/// The maximum number of changes that seed one window. The rest seed the next window.
 const SEEDS_MAX: usize = 256;
-/// Of an account's queue, a window takes so many from the front, and as many from a place that moves on.
+/// The number of settlements that a window takes from the front of an account's queue. It takes as many again from a
+/// rotating cursor.
 const FOLLOWED_MAX: usize = 16;
-/// Netting looks first if so many settlements have come since the last plan.
+/// Netting runs before gross settlement if at least this many settlements were enqueued since the last plan.
 const TOGETHER_MIN: usize = 16;
-/// With fewer unfunded settlements, gross settlement cannot take the funds of a circle.
+/// The minimum number of unfunded settlements for new funds to pause gross settlement. With fewer, gross settlement
+/// cannot take the funds that a cycle needs.
 const COMPETING_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum GrossTurn {
     #[default]
     Open,
-    /// It waits until netting has looked.
+    /// Gross settlement is paused until netting has run.
     Held,
-    /// It is planned once before it can be held again.
+    /// Gross settlement must be planned once before it can be paused again.
     Owed,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct NettingSeeds {
-    /// The settlements that have begun to lack funds, by their numbers.
+    /// The settlements that have newly become unfunded, ordered by instruction number.
     pub(super) lacking: BTreeSet<(u64, Rank)>,
-    /// The accounts of which more can be used than before.
+    /// The accounts whose usable funds have increased.
     pub(super) funded: BTreeSet<Account>,
-    /// Settlements that have come since the last plan.
+    /// The number of settlements enqueued since the last plan.
     pub(super) arrivals: usize,
     /// Whether funds have been read since the last plan.
     pub(super) has_read: bool,
     turn: GrossTurn,
-    /// When new funds last arrived during this hold.
+    /// When new funds last arrived during the current pause of gross settlement.
     funded_at: Option<Instant>,
-    /// Until then, new funds do not hold gross settlement.
+    /// Until this time, new funds do not pause gross settlement.
     funding_ignored_until: Option<Instant>,
-    /// Where the last window has ended in the longest queue.
+    /// The rank at which the last window ended in the longest queue.
     cursor: Rank,
 }
 
@@ -58,12 +60,12 @@ impl NettingSeeds {
         self.turn == GrossTurn::Held
     }
 
-    /// Whether the scheduler may have reads to begin, although gross settlement is held.
+    /// Whether the scheduler may have balance reads to start, although gross settlement is paused.
     pub(super) const fn has_news(&self) -> bool {
         self.arrivals > 0 || self.has_read
     }
 
-    /// Whether a plan may be made now.
+    /// Updates the pause state at the start of a plan, and returns whether gross settlement may be planned now.
     pub(super) fn begin_plan(&mut self) -> bool {
         let is_batch = std::mem::take(&mut self.arrivals) >= TOGETHER_MIN;
         self.has_read = false;
@@ -93,7 +95,8 @@ impl Queues {
         }
     }
 
-    /// Holds gross settlement because funds have arrived from outside the queues. More of the same request may follow.
+    /// Pauses gross settlement, because funds have arrived from outside the queues and more from the same request may
+    /// follow.
     pub(in crate::instructions) fn note_funding(&mut self, account: &Account) {
         let (now, unfunded) = (Instant::now(), self.waiting.len() - self.unexamined.len());
         if unfunded >= COMPETING_MIN && self.queue(account).is_some() && self.seeds.funding_ignored_until <= Some(now) {
@@ -106,18 +109,19 @@ impl Queues {
         self.seeds.funded_at
     }
 
-    /// Keeps a stream of payments from delaying gross settlement again and again for nothing.
+    /// Stops new funds from pausing gross settlement until `time`, so that a stream of payments cannot delay it
+    /// repeatedly for no benefit.
     pub(in crate::instructions) const fn ignore_funding_until(&mut self, time: Instant) {
         self.seeds.funding_ignored_until = Some(time);
     }
 
-    /// Whether netting has something new to look at.
+    /// Whether netting has new work to examine.
     pub(in crate::instructions) fn may_net(&self) -> bool {
         self.holds_gross()
             || (self.waiting.len() > 1 && !(self.seeds.lacking.is_empty() && self.seeds.funded.is_empty()))
     }
 
-    /// Has netting look at these again.
+    /// Makes netting examine these settlements again.
     pub(in crate::instructions) fn reseed(&mut self, ranks: impl IntoIterator<Item = Rank>) {
         let waiting = ranks.into_iter().filter(|rank| self.waiting.contains_key(rank));
         self.seeds.lacking.extend(waiting.map(|rank| (rank.1, rank)));
@@ -127,19 +131,19 @@ impl Queues {
         self.seeds.lacking.extend(self.waiting.keys().map(|rank| (rank.1, *rank)));
     }
 
-    /// Whether the funds have been read for the first of the settlements that have come.
+    /// Whether the funds have been read for the newly enqueued settlements, up to one window of them.
     pub(in crate::instructions) fn are_arrivals_examined(&self) -> bool {
         self.unexamined.iter().take(WINDOW_MAX).all(|rank| self.is_examined(*rank))
     }
 
-    /// The saver of an account, and what is left to others.
+    /// Returns an account's reservation holder, and the amount left for other settlements.
     pub(in crate::instructions) fn saving(&self, account: &Account) -> Option<(Rank, i128)> {
         let saver = self.queue(account).and_then(|queue| Some(queue.saver?.0));
         Some((saver.into_iter().chain(self.first_earmark(account)).min()?, self.usable(account, LAST_RANK)))
     }
 
-    /// The settlements that lack funds; while gross settlement is held, also those that may not. `proceeds` are the accounts that a
-    /// settlement pays into. The result is in the order of the ranks.
+    /// Selects unfunded settlements for netting, in rank order. While gross settlement is paused, settlements that may
+    /// be funded are included too. `proceeds` returns the accounts that a settlement pays into.
     pub(in crate::instructions) fn window(&self, proceeds: impl Fn(Rank) -> Vec<Account>) -> QueueWindow {
         let (seeds, is_held) = (&self.seeds, self.holds_gross());
         let is_wanted = |rank: &Rank| if is_held { self.is_examined(*rank) } else { self.is_lacking(*rank) };
@@ -166,7 +170,7 @@ impl Queues {
         QueueWindow { ranks: ranks.into_iter().collect(), seeds: SEEDS_MAX, cursor: cursor.unwrap_or_default() }
     }
 
-    /// Forgets the changes with which a window has just begun.
+    /// Removes the seeds that `window` has used.
     pub(in crate::instructions) fn note_window(&mut self, window: &QueueWindow) {
         let seeds = &mut self.seeds;
         (0..window.seeds.min(seeds.lacking.len())).for_each(|_| _ = seeds.lacking.pop_last());
@@ -178,7 +182,7 @@ impl Queues {
 #[derive(Debug)]
 pub(in crate::instructions) struct QueueWindow {
     pub(in crate::instructions) ranks: Vec<Rank>,
-    /// How many changes of each kind it has begun with at most.
+    /// The maximum number of seeds of each kind that the window has used.
     seeds: usize,
     cursor: Rank,
 }

@@ -1,4 +1,4 @@
-//! The start of a day's book: loads the open instructions, and compares them with the journal.
+//! Loads the open instructions into the book at startup, and reconciles them with the journal.
 
 use client::Consistency;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -12,9 +12,9 @@ use crate::instructions::store::{RestoreKind, StoreScan};
 use crate::instructions::sums::{Summand, Sums};
 use crate::model::control::HoldLevel;
 
-/// Entries that are read from the store together.
+/// The number of entries per read from the store.
 const PAGE_ENTRIES: usize = 4_096;
-/// Entries that are looked up side by side.
+/// The maximum number of entries that are looked up concurrently.
 const LOOKUPS_MAX: usize = 64;
 
 impl Reconciler {
@@ -32,7 +32,7 @@ impl Reconciler {
         });
         let found: Vec<_> = found.buffered(LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
-            // the scheduler tries again
+            // A failure can be ignored, because the scheduler retries.
             drop(self.calendar.refresh().await);
         }
         let since = self.calendar.zone().start_of(self.calendar.today());
@@ -57,7 +57,7 @@ impl Reconciler {
                     book.sums.add(&Summand::of(&entry, entry.state), -1);
                 }
                 let was_settled = entry.end.take().is_some();
-                // offers are matched anew, as they come from the journal
+                // Offers are matched again as they are read from the journal.
                 entry.partner.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
                 entry.is_offered &= offered.is_some();
                 entry.state = if was_settled { KeptState::OnHold } else { entry.state };
@@ -87,7 +87,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Whether the ledger is known to lack the settlement of an instruction.
+    /// Whether the ledger is known to be missing the instruction's settlement.
     async fn is_undone(&self, entry: &QueuedInstruction) -> Result<bool, Problem> {
         if self.on_record(entry).await?.0.is_some()
             || !self.presenter.warnings().of_unused([entry.party()]).await.is_empty()
@@ -98,7 +98,7 @@ impl Reconciler {
         Ok(!entry.makes_offers() || reader.settled_by(&entry.terms().id(), Consistency::Linearizable).await?.is_none())
     }
 
-    /// The entries of a scan that are open, or whose settlement is undone.
+    /// Returns the scanned entries that are open, or whose settlement was rolled back.
     async fn scan_unsettled(&self, scan: StoreScan) -> Result<Vec<QueuedInstruction>, Problem> {
         let (mut wanted, mut before) = (Vec::new(), u64::MAX);
         loop {

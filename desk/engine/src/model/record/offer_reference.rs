@@ -1,8 +1,9 @@
 //! The derived reference of an offer.
 //!
-//! A proposal uses up its reference, even if it is withdrawn. So an offer has a derived one, which also tells the buyer's desk the
-//! date and the link of the common reference: `S-1 (offer 2, 2027-03-31, #9f86d081884c7d65)`. Its terms are those of the seller's own
-//! reference, and the ledger lets terms settle once.
+//! A proposal consumes its reference, even if it is withdrawn. An offer therefore uses a derived reference, which also
+//! gives the buyer's desk the date and the hash of the common reference:
+//! `S-1 (offer 2, 2027-03-31, #9f86d081884c7d65)`. The offer's terms are derived from the seller's own reference, and
+//! the ledger settles the same terms only once.
 
 use ledger::{EventKind, Party, SettlementReference, Terms};
 use proto::Problem;
@@ -11,11 +12,11 @@ use super::SettlementRecord;
 use crate::base::error::parsed;
 use crate::model::calendar::SettlementDate;
 
-/// The longest reference of a trade, in bytes. The rest is for what an offer adds.
+/// The maximum length of a trade's reference. The rest of the ledger's limit is reserved for an offer's suffix.
 pub(crate) const TRADE_REFERENCE_BYTES_MAX: usize = 88;
 const MARK: &str = " (offer ";
 
-/// What the reference of an offer says.
+/// The parsed parts of an offer's reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OfferReference<'a> {
     /// The seller's own reference.
@@ -26,7 +27,7 @@ pub(crate) struct OfferReference<'a> {
 }
 
 impl<'a> OfferReference<'a> {
-    /// Becomes the next offer, and returns its reference.
+    /// Increments the offer number, and returns the new reference.
     pub(crate) fn advance(&mut self) -> Result<SettlementReference, Problem> {
         self.number = self.number.wrapping_add(1);
         parsed("reference", &self.text())
@@ -46,7 +47,7 @@ impl<'a> OfferReference<'a> {
         Some(Self { own, number: parts().next()?.parse().ok()?, date, common }).filter(|read| read.text() == text)
     }
 
-    /// The last offer that has proposed a settlement, with its seller.
+    /// Returns the seller and the reference of the last offer that proposed this settlement.
     pub(crate) fn of(record: &'a SettlementRecord) -> Option<(Party, Self)> {
         record.references.iter().rev().find_map(|(party, reference, kind)| {
             let offer = Self::read(reference.as_str()).filter(|_| *kind == EventKind::Proposed)?;

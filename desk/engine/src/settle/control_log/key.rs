@@ -14,16 +14,17 @@ const BLOCK_BYTES: usize = 2 * CONTENT_BYTES;
 /// The content of a marker.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct MarkerContent {
-    /// The reference that it is about.
+    /// The id of the reference that the marker controls.
     pub(crate) subject: NoteId,
     pub(crate) revision: u64,
     pub(crate) control: Control,
-    /// The position of the newest marker that its desk knew. Release 0.3.0 ignores it, and leaves padding in its place.
+    /// The position of the newest marker that the writing desk knew. Release 0.3.0 ignores this field, and writes
+    /// padding instead.
     pub(crate) seen: Option<u64>,
 }
 
 impl MarkerContent {
-    /// The marker that continues a chain.
+    /// Builds the content of the next marker in `chain`.
     pub(crate) const fn after(chain: &ControlChain, subject: NoteId, revision: u64, control: Control) -> Self {
         Self { subject, revision, control, seen: Some(chain.position) }
     }
@@ -39,7 +40,8 @@ impl std::fmt::Debug for MarkerKey {
 }
 
 impl MarkerKey {
-    /// The name of a subject's marker, counted from 0. Without the key, names cannot be predicted or linked.
+    /// Derives the name of a subject's marker with this number, counting from 0. Without the key, names cannot be
+    /// predicted or linked.
     pub(super) fn name(&self, subject: &NoteId, number: u64) -> [u8; NAME_BYTES] {
         let mut name = [0; NAME_BYTES];
         blake3::Hasher::new_keyed(&self.0)
@@ -51,7 +53,7 @@ impl MarkerKey {
         name
     }
 
-    /// The references of a marker whose terms have this random nonce.
+    /// Encrypts a marker's content into references, using the random nonce of the marker's terms.
     pub(super) fn seal(&self, number: u64, nonce: u64, content: &MarkerContent) -> Vec<SettlementReference> {
         let (name, mut bytes) =
             (marker_reference(&self.name(&content.subject, number)), canonical_bytes(&(FORMAT, content)));
@@ -60,7 +62,8 @@ impl MarkerKey {
         [name].into_iter().chain(bytes.chunks(CONTENT_BYTES).map(marker_reference)).collect()
     }
 
-    /// `None` if the content has another format. The party's signature on the ledger authenticates it.
+    /// Decrypts a marker's content, or returns `None` if its format is unknown. The party's signature on the ledger
+    /// authenticates the content.
     pub(super) fn open<'a>(
         &self,
         nonce: u64,
@@ -70,7 +73,7 @@ impl MarkerKey {
         let digits = references.map(|it| it.as_str().strip_prefix(MARKER_PREFIX)).collect::<Option<String>>()?;
         let mut bytes = hex::decode(digits).ok()?;
         self.apply_keystream(name, nonce, &mut bytes);
-        // stands for a missing `seen` if the content fills its last block
+        // This byte decodes as an absent `last_seen_position` if older content fills its last block exactly.
         bytes.push(0);
         MarkerContent::deserialize(&mut bytes.strip_prefix(&[FORMAT])?).ok()
     }

@@ -1,4 +1,4 @@
-//! Finds the markers that follow pruned ones, for a desk whose journal lacks the pruned part of the ledger.
+//! Finds the markers that follow pruned markers, for a desk whose journal is missing the pruned part of the ledger.
 //!
 //! Markers are found by number, and pruning leaves no trace of how many it has removed. The journal's markers are therefore
 //! indexed by subject. The ledger cannot list references, so it is asked for a fixed range of numbers.
@@ -13,18 +13,20 @@ use proto::Problem;
 use super::{ControlLog, content_of};
 use crate::model::marker::marker_reference;
 
-/// The longest run of pruned markers after which a marker is found that only the ledger has.
+/// The maximum number of consecutive pruned markers that a search on the ledger can skip.
 const PRUNED_RUN_MAX: u64 = 64;
 /// Bounds the search for a marker's number. A hold every second would take twelve days to reach it.
 const NUMBER_MAX: u64 = 1 << 20;
-/// Searches without a result that are cached for a party. An instruction is read several times in quick succession.
+/// The maximum number of unsuccessful searches cached per party. The cache helps because an instruction is read several
+/// times in quick succession.
 const MISSES_MAX: usize = 4_096;
 
-/// What is known about one party's markers.
+/// The index and cache for searching one party's markers.
 #[derive(Debug, Default)]
 pub(super) struct MarkerSearch {
     index: tokio::sync::Mutex<SubjectIndex>,
-    /// Subjects and numbers after which the ledger has no marker before a batch.
+    /// Unsuccessful searches, as subject, number and batch: before that batch, the ledger has no later marker for the
+    /// subject.
     misses: Mutex<BTreeSet<(NoteId, u64, u64)>>,
 }
 
@@ -76,7 +78,7 @@ impl ControlLog {
         Ok(try_join_all((missing + 1..=missing + PRUNED_RUN_MAX).map(probe)).await?.into_iter().flatten().next())
     }
 
-    /// Cancelling it loses no progress.
+    /// Adds the journal's new markers to the index. Cancel-safe.
     async fn update_index(&self, party: Party, index: &mut SubjectIndex) -> Result<(), Problem> {
         let key = self.key(party).await?;
         while let Some(name) = self.journal.markers().nth(&party, index.read) {
