@@ -48,7 +48,7 @@ def build(deploy, name):
             edited["components"].remove("../../components/tls")
         if component == "renumbered":
             edited = yaml.safe_load(json.dumps(edited).replace("id = 2", "id = 6").replace(",2=", ",6="))
-            edited["patches"] += yaml.safe_load(re.search(r"```yaml\n(- target[^`]*)", (deploy / "kubernetes/README.md").read_text())[1])
+            edited["patches"] += yaml.safe_load(re.search(r"```yaml\n(- target[^`]*)", (deploy / "kubernetes/kustomize.md").read_text())[1])
         elif component == "without-backups":
             edited["resources"].remove("../../backups")
             edited["configMapGenerator"] = [it for it in edited["configMapGenerator"] if it["name"] != "backups"]

@@ -15,7 +15,7 @@ import yaml
 DRAIN_SECONDS = 42
 TRANSFER_SECONDS = 5
 DEPLOY = pathlib.Path(__file__).resolve().parent.parent
-GUIDE = (DEPLOY / "kubernetes/README.md").read_text()
+GUIDE = "".join((DEPLOY / "kubernetes" / page).read_text() for page in ("README.md", "kustomize.md"))
 PRODUCTION = "deploy/kubernetes/overlays/production"
 # A removed ledger keeps its disks and its settings.
 KEPT = {"PersistentVolumeClaim", "ConfigMap", "ServiceAccount", "PriorityClass"}

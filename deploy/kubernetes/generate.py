@@ -40,7 +40,7 @@ TLS = "tls.enabled=true"
 HOSTS = "external.grpcHost=ledger.example.com,external.httpHost=ledger-http.example.com"
 # Name: its description, the values that it presupposes, and the values that it stands for.
 COMPONENTS = {
-    "tls": ("Secures every connection with certificates from secrets. deploy/kubernetes/README.md creates them.", "", TLS),
+    "tls": ("Secures every connection with certificates from secrets. deploy/kubernetes/kustomize.md creates them.", "", TLS),
     "cert-manager": (
         "Secures every connection with certificates from cert-manager's CSI driver, for up to five nodes. Replaces `tls`.",
         "nodes.count=5",

@@ -1,12 +1,15 @@
-# Sourced by walk and walk-api, in a writable folder with a copy of `deploy`: runs the blocks of README.md as a user does.
+# Sourced by walk and walk-api, in a writable folder with a copy of `deploy`: runs the guide's blocks as a user does.
 . deploy/blocks.sh
-readme="$PWD/deploy/kubernetes/README.md"
+guide_pages=("$PWD/deploy/kubernetes/README.md" "$PWD/deploy/kubernetes/kustomize.md")
+
+# guide_block WORDS [LANGUAGE]: prints the one block of these pages that contains the words.
+guide_block() { block <(cat "${guide_pages[@]}") "$@"; }
 
 # typed WORDS [EDIT]: runs the guide's one block that contains these words, and leaves its output in the file `said`. EDIT is
 # a sed script that fills in the block's placeholders.
 typed() {
     local commands
-    commands=$(block "$readme" "$1" | sed "${2:-}") || fail "deploy/kubernetes/README.md has no block, or several, with: $1"
+    commands=$(guide_block "$1" | sed "${2:-}") || fail "the Kubernetes guide has no block, or several, with: $1"
     printf '%s\n' "$commands" | sed 's/^/    /' >&2
     # A new file, because a command that an earlier block left in the background still writes to the old one.
     rm -f said
@@ -15,7 +18,7 @@ typed() {
 
 # use_deploy WORDS: defines the function `deploy` of the block with these words, also for later blocks.
 use_deploy() {
-    eval "$(block "$readme" "$1" | sed -n '/^deploy() {/,/^}/p')"
+    eval "$(guide_block "$1" | sed -n '/^deploy() {/,/^}/p')"
     export -f deploy
 }
 

@@ -1,4 +1,4 @@
-# The volume for a restored cluster's first node, and a helper pod to populate it (Seriatim's image has no `tar`). See README.md.
+# The volume for a restored cluster's first node, and a helper pod to populate it (Seriatim's image has no `tar`). See kustomize.md.
 # Give the claim the nodes' size and StorageClass. With a private registry, change the image and add imagePullSecrets. On
 # OpenShift, remove runAsUser, runAsGroup and fsGroup.
 apiVersion: v1

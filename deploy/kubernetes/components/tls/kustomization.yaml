@@ -1,5 +1,5 @@
 # Generated from the Helm chart by deploy/kubernetes/generate.py.
-# Secures every connection with certificates from secrets. deploy/kubernetes/README.md creates them.
+# Secures every connection with certificates from secrets. deploy/kubernetes/kustomize.md creates them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

@@ -1,7 +1,7 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
-# Five nodes on separate machines, spread over zones. Follow "Use Kustomize" in deploy/kubernetes/README.md first.
+# Five nodes on separate machines, spread over zones. Follow deploy/kubernetes/kustomize.md first.
 # namespace.yaml is left out on purpose: `kubectl delete -k` would delete it, and all disks with it.
 namespace: seriatim
 resources:
