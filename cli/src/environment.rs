@@ -1,5 +1,5 @@
-//! Removes from settings what files of variables leave around them: white space, the line ends of another system, a byte order mark,
-//! quotes.
+//! Normalises environment variables by stripping the artefacts of environment files: white space, Windows line endings,
+//! byte order marks and quotes.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -10,15 +10,17 @@ use std::process::Command;
 
 use service::settings::{list_items, unpadded, unquoted};
 
-/// The prefixes of the variables that this program reads: its own, those of traces, and those of S3.
+/// The prefixes of the environment variables that this binary reads: Seriatim's own settings, OpenTelemetry tracing and
+/// S3.
 const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "AWS_"];
-/// The list that the command line's parser splits by itself.
+/// The variable with the endpoint list, which the argument parser splits itself.
 const ENDPOINTS: &str = "SERIATIM_ENDPOINTS";
-/// A ledger's name never changes, and may have got its quotes from this very variable.
+/// The variable with the ledger's name. Its quotes are not stripped, because an existing ledger may have been named
+/// with them, and the name can never change.
 const CLUSTER: &str = "SERIATIM_CLUSTER";
 
-/// Restarts the program if one of its settings in the environment has to be tidied. A process with threads cannot safely change its own
-/// environment, and settings are read in many places.
+/// Re-executes the binary with a normalised environment if any setting needs normalising. A multi-threaded process
+/// cannot safely change its own environment, and many modules read settings.
 pub(crate) fn tidy_settings() {
     let given: BTreeMap<OsString, OsString> = env::vars_os().collect();
     let tidy = tidied(&given);
@@ -56,13 +58,13 @@ fn tidy_value(name: &str, value: &str) -> String {
     match name {
         CLUSTER => unpadded(value).to_owned(),
         ENDPOINTS => tidy_list(bare),
-        // a folder of this very name has the data of earlier starts
+        // Keep the quotes if a path with that exact name exists, because it holds the data of earlier runs.
         _ if bare != trimmed && Path::new(trimmed).exists() => trimmed.to_owned(),
         _ => bare.to_owned(),
     }
 }
 
-/// The list without empty items. One that has no other stays empty, and is refused.
+/// Removes empty items from a comma-separated list. A list of only empty items becomes empty, and is refused later.
 pub(crate) fn tidy_list(list: &str) -> String {
     list_items(list).collect::<Vec<_>>().join(",")
 }

@@ -1,4 +1,4 @@
-//! Starts the laboratory, a separate program, for the commands that belong to it.
+//! Forwards test harness commands to the separate test harness binary.
 
 use std::env;
 use std::ffi::OsString;
@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context as _, bail};
 use launcher::programs::{LABORATORY, PRODUCT, PRODUCT_VARIABLE, find};
 
-/// The arguments of a laboratory command, which are passed on unread.
+/// The arguments of a test harness command, which are forwarded without being parsed.
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, disable_version_flag = true)]
 pub struct LaboratoryArguments {
@@ -16,16 +16,16 @@ pub struct LaboratoryArguments {
     arguments: Vec<OsString>,
 }
 
-/// Whether the laboratory is installed.
+/// Whether the test harness binary is installed.
 #[must_use]
 pub fn is_here() -> bool {
     find(LABORATORY).is_some()
 }
 
-/// Replaces this process by the laboratory, with the same command line.
+/// Replaces this process with the test harness binary, passing the same command line.
 ///
 /// # Errors
-/// If the laboratory is not installed; the message says how to get it.
+/// Fails if the test harness is not installed. The message explains how to install it.
 pub fn run_there() -> anyhow::Result<ExitCode> {
     let Some(laboratory) = find(LABORATORY) else {
         let message = format!(

@@ -1,4 +1,5 @@
-//! The program `seriatim`: roles and tools. It is also a library, because the laboratory shares its options and its output.
+//! The `seriatim` binary's server roles and command-line tools. The crate is also a library, because the test harness
+//! shares its options and output formats.
 
 pub mod laboratory;
 pub mod cli;
@@ -12,8 +13,8 @@ use futures::future::LocalBoxFuture;
 
 pub use arguments::parse_arguments;
 
-/// The program's entry point. It is in the library because asynchronous code is compiled where it is awaited, and the binary
-/// would compile it again.
+/// The binary's entry point. This function is in the library because asynchronous code is compiled where it is awaited,
+/// so the binary crate would otherwise compile that code again.
 #[must_use]
 pub fn main() -> ExitCode {
     environment::tidy_settings();
@@ -23,7 +24,7 @@ pub fn main() -> ExitCode {
     run(&mut runtime, Box::pin(cli.run()))
 }
 
-/// Runs a command of the command line. Prints the reason to standard error if it fails.
+/// Runs a command on a new runtime. Prints the error to standard error if the command fails.
 pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, anyhow::Result<ExitCode>>) -> ExitCode {
     service::telemetry::abort_on_panic();
     let runtime = match runtime.enable_all().build() {
@@ -53,7 +54,7 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
         }
     };
     if !pkcs11::close_sessions() {
-        // The module's exit handlers would wait for the silent HSM.
+        // Skip the PKCS#11 module's exit handlers, which would wait for the unresponsive HSM.
         signal_hook::low_level::exit((0..=u8::MAX).find(|number| ExitCode::from(*number) == code).map_or(1, i32::from));
     }
     code

@@ -1,4 +1,4 @@
-//! The binary of `seriatim`.
+//! The entry point of the `seriatim` binary.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What `--version` prints.
+//! The version string that `--version` prints.
 
 use std::sync::LazyLock;
 

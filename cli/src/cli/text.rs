@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-/// A result, as text for people and as JSON for programs.
+/// The result of a command, both as human-readable text and as JSON.
 pub(super) struct CommandOutput {
     pub(super) text: String,
     pub(super) json: Value,
 }
 
-/// A size in bytes, with a suitable unit.
+/// Formats a size in bytes with a suitable binary unit.
 pub(super) fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes;

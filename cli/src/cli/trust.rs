@@ -1,4 +1,4 @@
-//! `seriatim trust`: makes, shows and updates a trust file.
+//! `seriatim trust`: creates, shows and updates a trust file.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::backups::{ArchiveSource, time_of};
 use super::endpoints::{Endpoints, NamedEndpoints};
 
-/// The usual name of a trust file.
+/// The default name of a trust file.
 pub(super) const TRUST_FILE: &str = "trust.toml";
 const NOTICE_AFTER: Duration = Duration::from_secs(2);
 
@@ -96,7 +96,7 @@ pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<(
     }
 }
 
-/// Says what the command is waiting for, if it takes long.
+/// Awaits `work`, and prints a notice that the command is waiting for the nodes if that takes long.
 pub(super) async fn awaiting_nodes<T>(work: impl Future<Output = T>) -> T {
     let mut work = Box::pin(work);
     if let Ok(done) = tokio::time::timeout(NOTICE_AFTER, &mut work).await {
@@ -106,7 +106,7 @@ pub(super) async fn awaiting_nodes<T>(work: impl Future<Output = T>) -> T {
     work.await
 }
 
-/// With `--json`, prints why a command has no result.
+/// Prints a command's error as JSON if `--json` was given.
 pub(super) fn print_fault(fault: &anyhow::Error, as_json: bool) {
     if !as_json {
         return;
@@ -205,7 +205,7 @@ async fn update(
     Ok(())
 }
 
-/// What an update has found.
+/// Formats the result of a trust file update as lines of text.
 pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
     let (previous, newest) = (update.previous.batch, trust.newest().head.batch);
     let mut lines = vec![match update.continuity {

@@ -1,12 +1,9 @@
-//! Parsers for values that users type, the same for all commands.
+//! Parsers for command-line values, shared by all commands.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// A duration such as `90s`, `2min` or `1h 30min`. A number without a unit means seconds.
-///
-/// # Errors
-/// If the text is not a duration.
+/// Parses a duration such as `90s`, `2min` or `1h 30min`. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if let Ok(seconds) = text.parse() {
@@ -17,16 +14,16 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         .and_then(bounded)
 }
 
-/// Refuses a duration that clocks and 64 bits of milliseconds cannot hold.
+/// Refuses a duration of more than a million years, which could overflow a clock or a 64-bit count of milliseconds.
 pub(super) fn bounded(time: Duration) -> Result<Duration, String> {
     const YEAR: Duration = Duration::from_secs(31_557_600);
     if time <= YEAR * 1_000_000 { Ok(time) } else { Err("the duration must be at most a million years".to_owned()) }
 }
 
-/// How long a proposal stays open: as at a desk, or a number of seconds.
+/// Parses how long a proposal stays open, given either in the desk's duration syntax or as a number of seconds.
 ///
 /// # Errors
-/// If the text is not a duration, or could be misread.
+/// Fails if the text is not a duration, or is ambiguous.
 pub fn expiry(text: &str) -> Result<Duration, String> {
     let seconds = text.trim().parse().map(Duration::from_secs);
     seconds
@@ -46,10 +43,7 @@ pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Strin
     }
 }
 
-/// The address of a node, as `host:port` or a URI.
-///
-/// # Errors
-/// If the text is not an address.
+/// Parses the address of a node, given as `host:port` or as a URI.
 pub fn address(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("an address is missing".to_owned()),

@@ -1,4 +1,4 @@
-//! `seriatim validator`.
+//! `seriatim validator`: runs a validator process.
 
 use std::process::ExitCode;
 

@@ -38,7 +38,7 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Reads a file with one of the SDK's readers, which check its readable parts.
+/// Parses a file with an SDK reader, which also checks the file's human-readable fields.
 fn read<T>(file: &Path, what: &str, reader: fn(&[u8]) -> Result<T, InvalidFile>) -> anyhow::Result<T> {
     reader(&content_of(file)?).with_context(|| format!("{} does not contain a valid {what}", file.display()))
 }

@@ -1,4 +1,4 @@
-//! The live view of a cluster: one line for the cluster and one per node, redrawn in place.
+//! A continuously updated terminal view of a cluster, with one line for the cluster and one line per node.
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write as _};
@@ -20,7 +20,7 @@ pub async fn draw(nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
     draw_above(String::new(), nodes, meter, length).await;
 }
 
-/// As [`draw`], with lines that stay below the view.
+/// Draws the cluster view like [`draw`], with the lines of `footer` below it.
 pub(super) async fn draw_above(footer: String, nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
     if !std::io::stderr().is_terminal() {
         return;

@@ -69,7 +69,7 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
     ended
 }
 
-/// Unwraps the cause of an account's fault, so that its number in the error catalogue is found.
+/// Unwraps the cause of an `AccountFault`, so that the cause's code can be looked up in the error catalogue.
 fn unwrap_account_fault(fault: anyhow::Error) -> anyhow::Error {
     match fault.downcast::<AccountFault>() {
         Ok(AccountFault::Problem(problem)) => problem.into(),
@@ -206,7 +206,8 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     }
 }
 
-/// Prepares a client for a look-up, which needs a key only on a private ledger. Also returns the party, or why there is none.
+/// Prepares a client for a look-up, which needs a key only on a private ledger. Also returns the wallet's party, or the
+/// error that prevented loading it.
 async fn open_for_lookup(
     client: Client,
     files: anyhow::Result<KeyFiles>,
@@ -241,7 +242,8 @@ async fn print_pass(client: &Client, keys: &Keyring, validity: Duration, as_json
     Ok(ExitCode::SUCCESS)
 }
 
-/// Never replaces a key, and warns if the file's name stands for a party already.
+/// Creates a key file, and never overwrites an existing one. Warns if the address book maps the file's name to another
+/// party.
 fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
     ensure!(
         keyring::uri_of(file).is_none(),
@@ -260,7 +262,7 @@ fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
     Ok(created)
 }
 
-/// Warns if the key's file has the name of another party.
+/// Warns if the address book maps the key file's name to a different party.
 fn warn_of_namesake(file: &Path, party: Party, book: &AddressBook) {
     let name = file.file_stem().and_then(|stem| desk_engine::KeyFolder::name_of(&stem.to_string_lossy()).ok());
     if let Some((name, other)) = name.and_then(|name| book.entry(&name)).filter(|(_, other)| *other != party) {

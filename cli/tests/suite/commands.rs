@@ -1,4 +1,4 @@
-//! The command line with nodes that run in the test's process.
+//! Tests of the command line against nodes that run in the test process.
 
 use test_cluster::{cluster as support, provers};
 

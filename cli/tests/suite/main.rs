@@ -1,4 +1,4 @@
-//! Tests the program as people run it.
+//! End-to-end tests of the `seriatim` binary.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 #[path = "../../../lab/testing/own_process.rs"]

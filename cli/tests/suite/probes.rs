@@ -19,14 +19,15 @@ pub(crate) fn wait_until_ready(child: &mut ChildProcess, http: &str) -> Result<(
     Ok(())
 }
 
-/// The content at an HTTP path of a process; `None` if it does not answer with status 200.
+/// Fetches an HTTP path from a process. Returns `None` unless the response has status 200.
 pub(crate) fn http_get(address: &str, path: &str) -> Option<Vec<u8>> {
     let exchange = |mut stream: TcpStream| {
         stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: here\r\n\r\n").as_bytes()).ok()?;
         let mut answer = Vec::new();
         (stream.read_to_end(&mut answer).ok()? > 0).then_some(answer)
     };
-    // A repair replaces the node's server, which closes connections whose request has not arrived yet. Only that is retried.
+    // Retry once if the connection closes without a response. A repair replaces the node's server, which closes
+    // connections whose request has not arrived yet.
     let connect = || TcpStream::connect(address).ok();
     let mut answer = exchange(connect()?).or_else(|| exchange(connect()?))?;
     let body = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 4;

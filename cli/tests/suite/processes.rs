@@ -1,4 +1,4 @@
-//! The product as users start it: runs real processes, kills the leader, and proves the end state.
+//! End-to-end tests that run real processes, kill the leader, and prove the final state.
 
 use std::process::{Command, Output};
 
@@ -41,7 +41,8 @@ fn the_demo_kills_the_leader_and_loses_nothing() {
 fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
     let report = report(&seriatim(&["demo", "day", "--exit", "--json"]));
     let instructions = |state: usize| report["evening"]["states"][state]["instructions"].as_u64().unwrap();
-    // awaiting approval, on hold, not due, and unmatched: the trades whose cash differs, and the sellers of the unapproved ones
+    // The states are: awaiting approval, on hold, not due, and unmatched. The unmatched instructions are the trades
+    // whose cash amounts differ, and the sellers' sides of the unapproved trades.
     assert_eq!([0, 1, 2, 3].map(instructions), [2, 8, 40, 22]);
     assert_eq!(instructions(4) + instructions(6), 1_928);
     assert!(instructions(6) > 0 && report["evening"]["netted"]["instructions"].as_u64() > Some(0));

@@ -1,4 +1,4 @@
-//! See `testing::fuzz::ledger::verdict_bitmap`.
+//! Fuzzes the decoding of verdict bitmaps.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| testing::fuzz::ledger::verdict_bitmap(bytes));

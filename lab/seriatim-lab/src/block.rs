@@ -1,4 +1,5 @@
-//! A Bitcoin block as a workload: its transactions as ours, with their real fan-in, fan-out, values and chains.
+//! Converts a Bitcoin block into a workload of ledger transactions, preserving the block's fan-in, fan-out, values and
+//! dependency chains.
 //!
 //! A block does not contain everything, so some of it is derived:
 //! * Each script is a party whose key is derived from the script. The scripts of earlier blocks' outputs are not in the block,
@@ -29,30 +30,30 @@ const OUTPUTS_MAX: usize = 800;
 /// The reason why a file cannot be replayed.
 #[derive(Debug, thiserror::Error)]
 pub enum BlockFault {
-    /// It is not a block.
+    /// The file is not a Bitcoin block.
     #[error(
         "not a Bitcoin block in consensus serialization: {0}. Provide the raw bytes of one block, not hex and \
          not a blk file"
     )]
     NotABlock(#[from] bitcoin::consensus::encode::Error),
-    /// The sum of its values exceeds 128 bits.
+    /// The sum of the block's output values exceeds 128 bits.
     #[error("the block's output values overflow")]
     Overflow,
 }
 
-/// A transaction of the plan, with those that must commit before it.
+/// A planned transaction, with the transactions that must commit before it.
 #[derive(Debug, Clone)]
 pub struct Planned {
     /// The signed transaction.
     pub transaction: SignedTransaction,
-    /// The transactions that create its inputs, as indexes into [`BlockPlan::transactions`].
+    /// The transactions that create this transaction's inputs, as indexes into [`BlockPlan::transactions`].
     pub parents: Vec<usize>,
 }
 
 /// A block as transactions of this ledger.
 #[derive(Debug, Clone)]
 pub struct BlockPlan {
-    /// Issues the outputs of earlier blocks. All of these come first, in any order.
+    /// The transactions that issue the outputs of earlier blocks. They must all commit first, in any order.
     pub funding: Vec<SignedTransaction>,
     /// The block's transactions, in its order.
     pub transactions: Vec<Planned>,
@@ -65,9 +66,6 @@ pub struct BlockPlan {
 }
 
 /// Decodes a block.
-///
-/// # Errors
-/// If the bytes are not a block.
 pub fn parse(bytes: &[u8]) -> Result<Block, BlockFault> {
     Ok(deserialize(bytes)?)
 }
@@ -123,7 +121,8 @@ fn shape(block: &Block) -> GraphShape {
     shape
 }
 
-/// Values for the outputs of earlier blocks: what each spender needs, divided evenly, but at least one unit each.
+/// Derives values for the outputs of earlier blocks. The amount that each spending transaction needs is divided evenly,
+/// with at least one unit per output.
 fn external_values(block: &Block) -> Result<Vec<(OutPoint, i128)>, BlockFault> {
     let mut in_block: BTreeMap<OutPoint, i128> = BTreeMap::new();
     let mut external = Vec::new();
@@ -229,7 +228,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         let sources: Vec<PlannedOutput> =
             transaction.input.iter().filter_map(|input| self.held.remove(&input.previous_output)).collect();
         if sources.is_empty() && targets.is_empty() {
-            // it only moved outputs without value
+            // The transaction moved only outputs of zero value.
             return Ok(());
         }
         let sources = self.gather(id, sources)?;
@@ -265,7 +264,8 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
         Ok(sources)
     }
 
-    /// Pays the targets from the sources. If there are too many targets for one transaction, it carries the rest to the next.
+    /// Pays the targets from the sources. If there are too many targets for one transaction, the remaining value is
+    /// carried to the next transaction.
     fn scatter(
         &mut self,
         id: Txid,

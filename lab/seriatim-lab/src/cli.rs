@@ -1,4 +1,4 @@
-//! The command line of the laboratory. `seriatim` shows it as a part of its own.
+//! The test harness's command line. `seriatim` presents these commands as its own subcommands.
 
 mod bench;
 mod replay;

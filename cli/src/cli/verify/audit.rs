@@ -161,7 +161,7 @@ impl LedgerArguments {
         Ok(Summary::new(trusted, update, options, start_batch, report, supplies, record))
     }
 
-    /// A client of the endpoints, which goes on at the other members that they name.
+    /// Connects to the given endpoints, with the other cluster members that they report as fallbacks.
     async fn client(&self, cluster: ClusterId) -> anyhow::Result<Client> {
         let members = self.endpoints.client()?.ledger(cluster).connect()?.fetch_cluster().await?.members;
         let is_given =
@@ -170,8 +170,8 @@ impl LedgerArguments {
         Ok(self.endpoints.client()?.ledger(cluster).fallback_endpoints(others.take(MEMBERS_MAX)).connect()?)
     }
 
-    /// The range to verify: by default from the end of the copy to the newest batch. With provers, it ends at the last batch that
-    /// attestations of enough provers cover, because newer ones may not be attested yet.
+    /// Builds the audit options. By default, the range runs from the checkpoint to the newest batch. With provers, the
+    /// range ends at the last batch that enough provers have attested, because newer batches may not be attested yet.
     async fn options(&self, trusted: &Trusted, start_batch: u64, client: &Client) -> anyhow::Result<AuditOptions> {
         let first_batch = self.from.unwrap_or(start_batch + 1);
         let mut options = trusted.audit_options(client, first_batch).await?;
@@ -186,8 +186,8 @@ impl LedgerArguments {
     }
 }
 
-/// Refuses a copy of another history, from which a replay would accuse an honest ledger. The replay itself reports a batch that is
-/// pruned, or that no node serves.
+/// Refuses a checkpoint from a different history, because replaying from it would make a correct ledger look faulty. If
+/// the checkpoint's batch is pruned or no node serves it, the check passes and the replay reports the problem.
 async fn check_copy(client: &Client, archive: Option<&dyn LogArchive>, end: &Frontier) -> anyhow::Result<()> {
     if end.batch == 0 {
         return Ok(());
@@ -207,10 +207,10 @@ async fn check_copy(client: &Client, archive: Option<&dyn LogArchive>, end: &Fro
     Ok(())
 }
 
-/// How long a node may take to send the last batch of a copy.
+/// How long a node may take to send the batch at which a checkpoint ends.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Most members that are taken from a node's word. Each may cost a timeout.
+/// The maximum number of node-reported members to use as fallback endpoints. Each member may cost a timeout.
 const MEMBERS_MAX: usize = 16;
 
 /// Adds advice if the first batches have been pruned.

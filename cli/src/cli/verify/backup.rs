@@ -1,4 +1,4 @@
-//! `seriatim verify backup`: checks without any node whether a backup is reliable.
+//! `seriatim verify backup`: checks that a backup is complete and consistent, without a running node.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -107,7 +107,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails at once if nothing can verify against the file, because the verification may take hours.
+/// Opens the trust file, and fails early if the file is unusable, because the verification may take hours.
 fn trust_file(arguments: &VerifyBackupArguments) -> anyhow::Result<Option<TrustFile>> {
     let file = arguments.trust.open(false)?;
     if let Some(trust) = file.as_ref().map(TrustFile::trust) {
@@ -117,7 +117,8 @@ fn trust_file(arguments: &VerifyBackupArguments) -> anyhow::Result<Option<TrustF
     Ok(file)
 }
 
-/// `trusted` are the name and the newest head in a trust file. Also returns whether the backup was found to have that head.
+/// Verifies the backup. `trusted` holds the ledger name and the newest head from the trust file. The returned flag says
+/// whether the backup contains that head.
 fn verify(
     backup: Backup,
     arguments: &VerifyBackupArguments,
@@ -134,7 +135,7 @@ fn verify(
     Ok((backup, contents, has_head))
 }
 
-/// Fails if the trust file refuses the backup's head.
+/// Lists the assumptions that the verification did not check. Fails if the backup conflicts with the trust file.
 fn taken_on_trust(
     file: Option<&TrustFile>,
     given: Option<Head>,

@@ -1,4 +1,4 @@
-//! The options with which `verify receipt` and `verify proof` are told what to expect, and how to name parties.
+//! Options of `verify receipt` and `verify proof` that specify the expected result and the address book.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ enum ExpectedState {
     Failed,
 }
 
-/// What the file should prove.
+/// Options that specify the result that a receipt or proof must prove.
 #[derive(Debug, Args)]
 pub(super) struct ExpectationArguments {
     /// Exit with 1 unless the file proves this verdict. `committed` and `failed` describe only the transaction's

@@ -1,4 +1,4 @@
-//! `seriatim verify attestation`: checks a prover's word without a solver.
+//! `seriatim verify attestation`: verifies a prover's attestation without a solver.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -174,7 +174,8 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
     holds.map_err(|why| anyhow::anyhow!("the attestation is not valid: {why}"))
 }
 
-/// Checks that the trust file has the attestation's prover for its time, and that its ledger can have the attested history.
+/// Checks that the trust file trusts the attestation's prover as of the last attested batch, and that the attested
+/// history does not conflict with the trust file's newest head.
 fn check_against(file: &TrustFile, attestation: &Attestation, taken: &mut TakenOnTrust) -> anyhow::Result<()> {
     let (trust, statement, prover) = (file.trust(), &attestation.findings.statement, &attestation.prover);
     let Frontier { batch, next: size, log_root, unspent, log_time, epoch, .. } = statement.after;

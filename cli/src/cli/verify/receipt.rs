@@ -1,4 +1,4 @@
-//! `seriatim verify receipt`: checks a receipt of a node, a wallet or a desk.
+//! `seriatim verify receipt`: verifies a receipt obtained from a node, a wallet or a desk.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -55,7 +55,8 @@ pub(super) fn run(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The inner result is that of a valid receipt, which has been printed.
+/// Verifies the receipt and prints the report. The outer error means that no report was printed. The inner result is
+/// the command's result for a valid receipt.
 fn checked(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<anyhow::Result<ExitCode>> {
     arguments.trust.refuse_provers("a receipt has no attestations: use `seriatim verify proof`")?;
     let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.book()?);
@@ -70,7 +71,7 @@ fn checked(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<any
     Ok(report.finish(&mut trusted, arguments.json.then(|| view.take())))
 }
 
-/// What JSON says of a receipt whether it is valid or not.
+/// Adds the JSON fields that are printed for both valid and invalid receipts.
 fn describe(view: &mut Value, receipt: &Receipt, trusted: &mut Trusted) {
     view["record"] = json::record(&receipt.record);
     view["head"] = json::head(&receipt.head.head);

@@ -1,4 +1,4 @@
-//! `seriatim verify proof`: checks the file that a desk or a wallet gives for a settlement.
+//! `seriatim verify proof`: verifies a settlement proof obtained from a desk or a wallet.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -54,7 +54,8 @@ pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCo
     })
 }
 
-/// The inner result is that of a valid proof, which has been printed.
+/// Verifies the proof and prints the report. The outer error means that no report was printed. The inner result is the
+/// command's result for a valid proof.
 fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<anyhow::Result<ExitCode>> {
     let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.book()?);
     let expectation = arguments.expected.expectation(&book)?;

@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use ledger::AssetType;
 use serde_json::{Value, json};
 
-/// How much there is of an asset: the sum of its live positions and allocations.
+/// The total supply of an asset, which is the sum of its unspent positions and allocations.
 #[derive(Debug)]
 pub(super) struct AssetSupply {
     asset: AssetType,
@@ -21,9 +21,9 @@ pub(super) struct AssetSupply {
 enum Decimals {
     /// Enough trusted nodes have signed the asset's description.
     Signed(u8),
-    /// One node says so.
+    /// A node reported the decimals, but too few trusted nodes signed them.
     Claimed(u8),
-    /// A node knows no description, or none answers.
+    /// The node has no description of the asset, or no node responded.
     Unknown,
 }
 
@@ -50,7 +50,7 @@ async fn decimals_of(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -
             let is_signed = signed.signers_among(&nodes.keys) >= nodes.required.max(1);
             if is_signed { Decimals::Signed(decimals) } else { Decimals::Claimed(decimals) }
         }
-        // earlier programs sign no description
+        // Earlier releases do not sign asset descriptions.
         Ok(Some(_)) | Err(_) => match client.description(asset, Consistency::Linearizable).await {
             Ok(Some(description)) => Decimals::Claimed(description.decimals),
             Ok(None) | Err(_) => Decimals::Unknown,

@@ -1,4 +1,5 @@
-//! Whom a verification trusts: a trust file, or keys that flags name. And the closing lines that say so.
+//! The keys that a verification trusts, taken from a trust file or from flags, and the list of assumptions printed at
+//! the end.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,7 +14,8 @@ use serde_json::Value;
 
 use crate::cli::trust::{awaiting_nodes, check_name};
 
-/// Names the trust file for every command. Flags that name keys override it, so the variable is read here and not by the parser.
+/// The environment variable that names the trust file. Keys given as flags override the variable, so it is read here
+/// and not by the argument parser.
 const TRUST_VARIABLE: &str = "SERIATIM_TRUST";
 
 /// The trust file of a verification.
@@ -25,7 +27,7 @@ pub(super) struct TrustFileArgument {
 }
 
 impl TrustFileArgument {
-    /// The trust file, unless flags name keys or there is none.
+    /// Opens the trust file. Returns `None` if keys were given as flags or no trust file was specified.
     pub(super) fn open(&self, flags_name_keys: bool) -> anyhow::Result<Option<TrustFile>> {
         if flags_name_keys {
             ensure!(self.trust.is_none(), "pass either --trust or keys, not both");
@@ -36,7 +38,7 @@ impl TrustFileArgument {
     }
 }
 
-/// Whom to trust.
+/// Options that specify the trusted nodes and provers.
 #[derive(Debug, Args)]
 pub(super) struct TrustArguments {
     #[command(flatten)]
@@ -64,11 +66,11 @@ pub(super) struct TrustArguments {
     require_provers: Option<usize>,
 }
 
-/// What a verification trusts, and what it has taken on trust so far.
+/// The keys that a verification trusts, and the unverified assumptions that it has made so far.
 #[derive(Debug)]
 pub(super) struct Trusted {
     source: TrustSource,
-    /// What flags require beyond the source.
+    /// The number of node signatures that the flags require. This can only raise the threshold of `source`.
     nodes_required: usize,
     provers_required: usize,
     taken: TakenOnTrust,
@@ -81,7 +83,8 @@ enum TrustSource {
 }
 
 impl TrustArguments {
-    /// For a command that has no use for provers, so that nobody believes that they were checked.
+    /// Fails if prover flags were given. Commands that do not check attestations call this so that users do not assume
+    /// otherwise.
     pub(super) fn refuse_provers(&self, why: &str) -> anyhow::Result<()> {
         ensure!(self.prover_keys.is_empty() && self.require_provers.is_none(), "{why}");
         Ok(())
@@ -158,7 +161,7 @@ impl Trusted {
         Ok(Some(update))
     }
 
-    /// Whom an audit from this batch on trusts.
+    /// Returns the trusted keys and thresholds for an audit that starts at `first_batch`.
     pub(super) async fn audit_options(&self, client: &Client, first_batch: u64) -> anyhow::Result<AuditOptions> {
         let mut options = match &self.source {
             TrustSource::File(file) => file.trust().audit_options(client, first_batch).await?,
@@ -175,17 +178,17 @@ impl Trusted {
         Ok(options)
     }
 
-    /// Notes that a head was believed because these nodes signed it.
+    /// Records the assumption that these nodes did not collude to sign a false head.
     pub(super) fn rely_on(&mut self, nodes: &TrustedNodes) {
         self.taken.nodes(nodes);
     }
 
-    /// Notes that no head was compared.
+    /// Records the assumption that the ledger has not forked, for use when no head could be compared.
     pub(super) fn also_no_fork(&mut self) {
         self.taken.add("that the ledger has not forked or been rolled back (checking this requires a trust file)");
     }
 
-    /// The nodes that count for a head. The caller checks that enough of them have signed.
+    /// Returns the nodes that are trusted to sign this head. The caller checks that enough of them have signed.
     pub(super) fn nodes(&mut self, signed: &SignedHead) -> anyhow::Result<TrustedNodes> {
         let mut nodes = match &self.source {
             TrustSource::Flags { nodes, .. } => nodes.clone(),
@@ -212,14 +215,14 @@ impl Trusted {
         Ok(nodes)
     }
 
-    /// The nodes that count now by the trust file, if there is one.
+    /// Returns the nodes that the trust file currently trusts, or `None` without a trust file.
     pub(super) fn nodes_of_file(&self) -> Option<TrustedNodes> {
         let TrustSource::File(file) = &self.source else { return None };
         let nodes = client::verdict::KeySource::present_nodes(&**file)?;
         Some(TrustedNodes { required: nodes.required.max(self.nodes_required), ..nodes })
     }
 
-    /// The provers that count for these attestations, which come with this head.
+    /// Returns the provers that are trusted for `attestations`, which accompany `head`.
     pub(super) fn provers(&mut self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
         let mut provers = match &self.source {
             TrustSource::Flags { provers, .. } => provers.clone(),
@@ -249,7 +252,7 @@ impl Trusted {
         provers
     }
 
-    /// Compares a head, whose signatures hold, with those that were seen. Fails on a fork.
+    /// Compares a head, whose signatures are already verified, with the heads in the trust file. Fails on a fork.
     pub(super) fn check_head(&mut self, signed: &SignedHead) -> anyhow::Result<()> {
         let TrustSource::File(file) = &mut self.source else {
             self.also_no_fork();
@@ -273,23 +276,23 @@ impl Trusted {
         Ok(())
     }
 
-    /// Adds something that was taken on trust, as a clause that begins with "that".
+    /// Records an unverified assumption, worded as a clause that begins with "that".
     pub(super) fn also(&mut self, clause: impl Into<String>) {
         self.taken.add(clause);
     }
 
-    /// Prints the closing lines.
+    /// Prints the unverified assumptions.
     pub(super) fn print(&self) {
         self.taken.print();
     }
 
-    /// The closing lines, for the field `taken_on_trust`.
+    /// Returns the unverified assumptions for the JSON field `taken_on_trust`.
     pub(super) fn view(&self) -> Value {
         self.taken.view()
     }
 }
 
-/// What a verification has relied on without checking it.
+/// The assumptions that a verification relied on without checking them.
 #[derive(Debug, Default)]
 pub(super) struct TakenOnTrust(Vec<String>);
 

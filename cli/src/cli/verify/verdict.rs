@@ -1,4 +1,5 @@
-//! What a verified receipt or proof establishes, in words and as JSON. The first line is the verdict.
+//! Prints the facts that a verified receipt or proof establishes, as text or as JSON. The first line of the text is the
+//! verdict.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -38,7 +39,7 @@ impl KeySource for Trusted {
     }
 }
 
-/// The refusal of a receipt or a proof.
+/// Builds the error that explains why a receipt or a proof is invalid.
 pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &Trusted) -> anyhow::Error {
     let why = if let InvalidFile::Transaction {
         fault: InvalidProof::Receipt(ReceiptFault::OtherLedger { .. }), ..
@@ -56,7 +57,7 @@ pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &Trusted) -> any
     anyhow!("the {what} is not valid: {why}")
 }
 
-/// A valid file, held to what was expected of it.
+/// The report on a valid receipt or proof, compared with the user's expectation.
 pub(super) struct FileReport<'a> {
     file: &'a VerifiedFile,
     arguments: &'a ExpectationArguments,
@@ -68,7 +69,8 @@ pub(super) struct FileReport<'a> {
 }
 
 impl<'a> FileReport<'a> {
-    /// Fails without a verdict if the file lacks the expected reference, or has claims that `--strict` rejects.
+    /// Builds the report. Fails if the expected reference is missing from the file, or the file has claims that
+    /// `--strict` rejects.
     pub(super) fn of(
         file: &'a VerifiedFile,
         arguments: &'a ExpectationArguments,
@@ -88,7 +90,8 @@ impl<'a> FileReport<'a> {
         Ok(Self { file, arguments, book, naming, shown, unmet })
     }
 
-    /// The events of a transaction for JSON: all, unless a reference selects some.
+    /// Returns a transaction's events as JSON. With `--reference`, only the events of the selected settlements are
+    /// included.
     pub(super) fn events(&self, transaction: &VerifiedTransaction) -> Value {
         let is_shown = |event: &&ledger::SettlementEvent| {
             let is_of = |it: &&ProvedSettlement| {
@@ -99,7 +102,8 @@ impl<'a> FileReport<'a> {
         transaction.events.iter().filter(is_shown).map(json::event).collect()
     }
 
-    /// Prints it: as JSON if there is a `view` to add to. Fails if the expectation is not met.
+    /// Prints the report, as JSON added to `view` if that is given, and otherwise as text. Fails if the expectation is
+    /// not met.
     pub(super) fn finish(self, trusted: &mut Trusted, view: Option<Value>) -> anyhow::Result<ExitCode> {
         self.note_trust(trusted);
         let lacks_transaction = self.file.transactions.iter().any(|it| it.transaction.is_none());
@@ -187,7 +191,7 @@ impl<'a> FileReport<'a> {
         }
     }
 
-    /// The verdict on one settlement, then its details.
+    /// Formats the verdict on one settlement, followed by the settlement's details.
     fn lines(&self, settlement: &ProvedSettlement) -> Vec<String> {
         let verb = match (settlement.state, settlement.event) {
             (_, EventKind::Issued) => "issues",

@@ -1,4 +1,4 @@
-//! `wallet name`.
+//! `wallet name`: adds entries to the address book, or lists them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::key_names;
 
-/// Adds to the address book, and prints it.
+/// Adds an entry to the address book, or lists the entries if no name is given.
 pub(super) fn name(file: &Path, name: Option<&str>, meaning: Option<&str>, as_json: bool) -> anyhow::Result<ExitCode> {
     let mut book = AddressBook::load(file)?;
     let is_key = meaning

@@ -100,7 +100,7 @@ impl WalletArguments {
             )
     }
 
-    /// Refuses the options of a request where they would be ignored.
+    /// Refuses `--prepare` and `--submit-within` for commands that would ignore them.
     pub(super) fn check_prepare(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.prepare.is_none() || self.command.signs_transaction() || self.command.signs_policy_change(),

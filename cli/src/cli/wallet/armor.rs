@@ -1,5 +1,5 @@
-//! The text form of the files that wallets exchange: hexadecimal digits between two marker lines, with a version and a checksum.
-//! It survives editors, and mail programs that quote and wrap.
+//! The text form of the files that wallets exchange: hexadecimal digits between two marker lines, with a version and a
+//! checksum. The format survives text editors, and email clients that quote and wrap lines.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,7 @@ pub(super) const OFFER: &str = "OFFER";
 pub(super) const ACCEPTANCE: &str = "ACCEPTANCE";
 pub(super) const REQUEST: &str = "REQUEST";
 
-/// What to do with each kind of file, if it is given to the wrong command.
+/// Advice for each kind of file, shown when the file is passed to the wrong command.
 const USES: [(&str, &str); 3] = [
     (OFFER, "an offer, which the other party must `countersign` first"),
     (ACCEPTANCE, "an acceptance: use it with `submit` or `outcome`"),
@@ -18,11 +18,11 @@ const USES: [(&str, &str); 3] = [
 ];
 const CHECKSUM_TAG: &[u8; 16] = b"seriatim swap...";
 const CHECKSUM_BYTES: usize = 4;
-/// Enough for the largest offer and acceptance in UTF-16, quoted in a mail.
+/// The file size limit, which fits the largest offer and acceptance when encoded as UTF-16 and quoted in an email.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const LINE_BYTES: usize = 32;
 
-/// Reads a file's text. The inner error says why the path cannot be a file of this form.
+/// Reads a file's text. The inner error means that the path is not a regular file or the file is too large.
 pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
     let found = std::fs::metadata(file)?;
     if !found.is_file() || found.len() > FILE_BYTES_MAX {
@@ -33,7 +33,7 @@ pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
     seams::files::read_text(file).or_else(lossy).map(Ok)
 }
 
-/// Whether writing this file would replace something.
+/// Whether writing to this path would overwrite anything other than an empty regular file.
 pub(super) fn is_taken(file: &Path) -> bool {
     file.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() > 0)
 }
@@ -45,7 +45,7 @@ pub(super) fn encode(kind: &str, version: u8, content: &[u8]) -> String {
     format!("-----BEGIN SERIATIM {kind}-----\n{}\n-----END SERIATIM {kind}-----\n", lines.join("\n"))
 }
 
-/// The version and the content between the marker lines of this kind. Text around them is ignored.
+/// Decodes the version and the content between the marker lines for `kind`. Surrounding text is ignored.
 pub(super) fn decode(text: &str, kind: &str, version_max: u8) -> Result<(u8, Vec<u8>), String> {
     let is_decoration = |character: &char| character.is_whitespace() || ">=-–—\u{200b}\u{feff}".contains(*character);
     let text: String =

@@ -15,17 +15,18 @@ use serde_json::{Value, json};
 
 use crate::cli::naming::Naming;
 
-/// The change of a party's holdings by one transaction.
+/// The change that one transaction made to a party's holdings.
 pub(super) struct HistoryEntry {
     record: OutcomeRecord,
     net: BTreeMap<AssetType, i128>,
-    /// The counterparties: payers of what the party received, receivers of what it paid.
+    /// For each asset, the parties that paid this party or were paid by it.
     counterparties: BTreeMap<AssetType, BTreeSet<Party>>,
     /// The references of the payments and terms that name the party.
     references: Vec<(Party, SettlementReference)>,
 }
 
-/// Reads the changes of a party's holdings up to the newest batch. Returns them with the number of the first batch that is kept.
+/// Reads the changes to a party's holdings up to the newest batch. Returns the number of the first retained batch, and
+/// the changes.
 pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, Vec<HistoryEntry>)> {
     let newest = client.position(Consistency::Linearizable).await?.batch;
     let mut first = 1;
@@ -61,7 +62,8 @@ async fn changes(client: &Client, party: Party, first: u64, newest: u64) -> Resu
     Ok(changes)
 }
 
-/// The changes in a batch, in order. Quantities that are locked to a proposal still count as held.
+/// Returns the changes to a party's holdings in one batch, in log order. Quantities that are locked to a proposal still
+/// count as held.
 fn changes_of(party: Party, update: &Update) -> Vec<HistoryEntry> {
     let mut by_sequence: BTreeMap<Sequence, BTreeMap<AssetType, i128>> = BTreeMap::new();
     let mut count = |place: Sequence, output: &LiveOutput, sign: i128| {
@@ -86,7 +88,7 @@ fn changes_of(party: Party, update: &Update) -> Vec<HistoryEntry> {
     update.records.iter().filter_map(entry_of).collect()
 }
 
-/// Adds the counterparties and the references, which the transaction itself names.
+/// Fetches the transaction, and adds its counterparties and references to the history entry.
 async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry) -> anyhow::Result<HistoryEntry> {
     let status = client.transaction(&change.record.transaction, Consistency::Local, true).await?;
     // the transaction has just been pruned, or the node lags behind

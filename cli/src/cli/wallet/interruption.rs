@@ -13,13 +13,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::history;
 use super::policy::UnknownChange;
 
-/// How long an interrupted command may take to print its result. Its output may be a full pipe.
+/// How long an interrupted command may take to print its result. Printing can block if the output is a full pipe.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a submission may take before the command says that it is waiting. A failover takes less.
+/// How long a submission may take before the command prints a waiting notice. This is longer than a leader failover.
 const QUIET_SUBMISSION: Duration = Duration::from_secs(5);
 
-/// How far a write has come. Clones share the state.
+/// Tracks the current stage of a write, for reporting on interruption. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WriteProgress(Arc<Mutex<WriteStage>>);
 
@@ -34,7 +34,8 @@ enum WriteStage {
 }
 
 impl WriteProgress {
-    /// Installs the signal handlers. They run beside the command, which may be blocked on a prompt or a file.
+    /// Installs the signal handlers. The handlers run concurrently with the command, which may be blocked on a prompt
+    /// or a file.
     pub(super) fn report_on_signal(&self, as_json: bool) -> io::Result<()> {
         for number in [SIGINT, SIGTERM] {
             let (progress, mut signals) = (self.clone(), signal(SignalKind::from_raw(number))?);
@@ -49,13 +50,13 @@ impl WriteProgress {
         Ok(())
     }
 
-    /// Must be called before the transaction is sent.
+    /// Records that a transaction is being submitted. Must be called before the transaction is sent.
     pub(super) fn submitting(&self, token: &Unresolved) {
         *self.stage() = WriteStage::Submitted(token.clone());
         self.report_delay();
     }
 
-    /// Must be called before a policy change is sent.
+    /// Records that a policy change is being submitted. Must be called before the change is sent.
     pub(super) fn changing_policy(&self) {
         *self.stage() = WriteStage::ChangingPolicy;
         self.report_delay();
@@ -71,7 +72,7 @@ impl WriteProgress {
         }));
     }
 
-    /// Must be called before the result is printed.
+    /// Marks the write as finished. Must be called before the result is printed.
     pub(super) fn finish(&self) {
         *self.stage() = WriteStage::Finished;
     }
@@ -122,7 +123,8 @@ pub(super) fn unknown_text(token: &Unresolved, problem: &Problem) -> String {
     )
 }
 
-/// Ends the process by the signal itself. After an ordinary exit, a shell would continue its script with the next payment.
+/// Terminates the process by re-raising the signal. After an ordinary exit, a shell would continue its script with the
+/// next payment.
 fn terminate(signal: i32) -> ! {
     pkcs11::close_sessions();
     // process 1 cannot be killed by its own signal

@@ -1,4 +1,5 @@
-//! Local names for policy keys, in `key-names.toml` beside the address book. They are separate from parties, which can be paid.
+//! Local names for policy keys, stored in `key-names.toml` next to the address book. Key names are separate from party
+//! names, because only parties can be paid.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +22,8 @@ pub(super) fn load(book: &Path) -> anyhow::Result<BTreeMap<String, PublicKey>> {
     parse().with_context(|| format!("{} must have lines such as ann = \"ed25519:…\"", file.display()))
 }
 
-/// Appends a line, so that comments survive. A name never changes its meaning.
+/// Adds a key name by appending a line, which preserves the file's comments. Fails if the name already refers to
+/// another key.
 pub(super) fn add(book: &Path, name: &str, key: PublicKey) -> anyhow::Result<()> {
     let (name, file) = (AddressBook::valid_name(name)?, file_beside(book));
     if let Some((_, known)) = load(book)?.into_iter().find(|(known, _)| AddressBook::is_same_name(known, &name)) {

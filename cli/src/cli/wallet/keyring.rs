@@ -38,7 +38,8 @@ impl HeldKey {
         Ok(Self { signer: source.open()?, source })
     }
 
-    /// Lists the key in a party file, and says so. HSM and admin keys are listed so that they are opened only when needed.
+    /// Adds the key to a party file and prints a notice. HSM and admin keys are listed with their public keys, so that
+    /// they are opened only when needed.
     pub(super) fn list_in(&self, file: &mut PartyFile, path: &Path, policy: &Policy) {
         let key = self.public();
         let roles = [("spend", &policy.spend.keys), ("read-only", &policy.readers), ("admin", &policy.admin.keys)];
@@ -71,7 +72,8 @@ pub(super) struct KeyFiles {
     /// Whether the command may need more than a spend quorum.
     needs_all_keys: bool,
     pub(super) stored: Option<(PathBuf, PartyFile)>,
-    /// The founding key at `path`, or why there is none. It is read only once, because it may come from a pipe.
+    /// The founding key at `path`, or the error from loading it. The key is read only once, because it may come from a
+    /// pipe.
     founding: Result<Key, String>,
 }
 
@@ -152,16 +154,16 @@ pub(super) struct Keyring {
     client: Client,
     files: KeyFiles,
     pub(super) status: PolicyStatus,
-    /// May contain a key more than once.
+    /// The keys that could be opened. A key may appear more than once.
     pub(super) held: Vec<HeldKey>,
-    /// Why other keys could not be opened, as the end of a sentence.
+    /// The reasons why other keys could not be opened, formatted to be appended to an error message.
     pub(super) unavailable: String,
     /// The change that the party file recorded as unfinished when the command started, unless the ledger was restored since.
     pub(super) resumed: Option<PolicyChange>,
 }
 
 impl Keyring {
-    /// Opens the keys for `party`, or else for the party of the files. Warns if a recovery is pending.
+    /// Opens the keys for `party`, which defaults to the party that `files` identifies. Warns if a recovery is pending.
     pub(super) async fn open(
         client: &Client,
         mut files: KeyFiles,
@@ -204,7 +206,7 @@ impl Keyring {
         self.status.party
     }
 
-    /// The policy in force, or the equivalent of the founding key.
+    /// Returns the party's current policy, or a single-key policy with the founding key if the party has none.
     pub(super) fn policy(&self) -> Policy {
         policy_of(&self.status)
     }
@@ -288,7 +290,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// The party file's content, or what a new one starts with.
+    /// Returns the party file's content, or the initial content for a new party file.
     pub(super) fn party_file(&self) -> PartyFile {
         if let Some((_, file)) = &self.files.stored {
             return file.clone();
@@ -300,7 +302,8 @@ impl Keyring {
         file
     }
 
-    /// Where the party file is, or can be created without taking over the key of another party or ledger.
+    /// Returns the path of the existing party file, or a path at which one can be created without shadowing the key of
+    /// another party or ledger.
     pub(super) async fn party_file_path(&self) -> anyhow::Result<PathBuf> {
         const ADVICE: &str = "pass a new name with `--key NAME.party`, and the key with --sign-with";
         if let Some(path) = self.stored_path() {
@@ -322,8 +325,8 @@ impl Keyring {
         Ok(path)
     }
 
-    /// Durably lists these keys in the party file, with the marker secret if the founding key is available. `started` is the
-    /// change that is about to be submitted or prepared.
+    /// Durably lists these keys in the party file, with the marker secret if the founding key is available.
+    /// `pending_change` is the change that is about to be submitted or prepared.
     pub(super) async fn save(&mut self, keys: &[HeldKey], started: Option<&PolicyChange>) -> anyhow::Result<()> {
         let (party, mut secret) = (self.party(), self.party_file().marker_secret);
         if secret.is_none() && self.held.iter().any(|key| key.public() == PublicKey::from(party)) {
@@ -358,7 +361,7 @@ impl Keyring {
         Ok(changes)
     }
 
-    /// The keys that earlier policies had and the current one does not, and those of discarded changes.
+    /// Returns the keys that only earlier policies contain, together with the keys of discarded changes.
     pub(super) async fn retired(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
         let records =
             self.records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
@@ -387,7 +390,8 @@ impl Keyring {
         Ok(if self.status.revision() == 0 { Vec::new() } else { self.client.policy_records(&self.party()).await? })
     }
 
-    /// Changes the newest content of the party file under a lock, so that concurrent commands keep each other's keys.
+    /// Reloads and modifies the party file under a lock, so that concurrent commands do not overwrite each other's
+    /// keys.
     pub(super) async fn update<T>(&mut self, change: impl FnOnce(&mut PartyFile) -> T) -> anyhow::Result<T> {
         let (path, cluster) = (self.party_file_path().await?, self.client.cluster().await?.identity.cluster);
         let locked = PartyFile::lock(&path);
@@ -402,7 +406,7 @@ impl Keyring {
     }
 }
 
-/// The policy in force, or the equivalent of the founding key.
+/// Returns the party's current policy, or a single-key policy with the founding key if the party has none.
 pub(super) fn policy_of(status: &PolicyStatus) -> Policy {
     status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
 }

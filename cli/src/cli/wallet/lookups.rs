@@ -1,4 +1,4 @@
-//! The commands that only read the ledger, and need no key.
+//! Wallet commands that only read the ledger. They need a key only if the ledger is private.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -70,7 +70,7 @@ pub(super) async fn find(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Why a reference that the ledger does not find may have been used all the same.
+/// Returns a warning that a reference that was not found may still have been used, if the ledger has pruned references.
 pub(super) fn forgotten_warning(forgotten: Option<ForgottenReferences>) -> Option<String> {
     forgotten.map(|forgotten| {
         format!(

@@ -38,7 +38,8 @@ pub(super) use roles::risks;
 pub(super) use rollback::reapply;
 pub(super) use show::{action_text, duration_text, query, warn_of_recovery};
 
-/// The bounds of the pause between two batches that `complete --wait` causes. The recovery clock needs one per hour.
+/// The minimum and maximum pause between the batches with which `complete --wait` advances log time. The recovery delay
+/// needs at least one batch per hour to keep running.
 const WAIT_STEP_MIN: Duration = Duration::from_millis(200);
 const WAIT_STEP_MAX: Duration = Duration::from_secs(60);
 
@@ -53,7 +54,7 @@ impl std::fmt::Display for UnknownChange {
     }
 }
 
-/// What a command reports and does once its change is in force.
+/// The details to report, and the follow-up actions to take, once a policy change is in force.
 #[derive(Default)]
 pub(super) struct ChangeSummary {
     /// Whether the change was in force before this command.
@@ -164,7 +165,8 @@ impl WalletSession {
         self.submit_change(&self.keys.status.complete_recovery()?, ChangeSummary::default()).await
     }
 
-    /// Returns false while a recovery is pending. Otherwise fails, unless the party's last change is the expected end of one.
+    /// Returns false while a recovery is pending, and true if the party's last change satisfies `is_expected`. Fails
+    /// otherwise.
     async fn has_ended(&self, is_expected: fn(&PolicyAction) -> bool) -> anyhow::Result<bool> {
         if self.keys.status.pending_recovery().is_some() {
             return Ok(false);
@@ -242,7 +244,7 @@ impl WalletSession {
             return Err(was_retired.unwrap_or_else(missing));
         }
         if let Some(policy) = change.action.policy() {
-            // recovery keys belong offline
+            // Recovery keys should stay offline, so they are not listed in the party file.
             added.retain(|key| policy.may_read(&key.public()));
             if !added.is_empty() || change.previous.is_none() {
                 self.keys.save(&added, Some(&change)).await?;
@@ -322,7 +324,8 @@ impl WalletSession {
         }
     }
 
-    /// Sets the current policy again. That gives it a new id, which no existing request names.
+    /// Cancels all open requests by setting the current policy again. The policy gets a new id, to which no existing
+    /// request refers.
     pub(super) async fn cancel_requests(&mut self, request: Option<&SigningRequest>) -> anyhow::Result<ExitCode> {
         if let Some(request) = request {
             let signed = request.signed_change().context("this is a transaction request, which expires by itself: to cancel all of the party's requests now, omit the file")?;
@@ -347,7 +350,8 @@ impl WalletSession {
         self.conclude(ChangeSummary { is_earlier: true, ..ChangeSummary::default() }).await
     }
 
-    /// Reports a change that is in force. Later failures are warnings, so that nobody takes the change to have failed.
+    /// Reports a change that is in force. Any failure after this point is only a warning, so that the user does not
+    /// think that the change failed.
     async fn conclude(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
         let ChangeSummary { is_earlier, approved, new_key, withdraws, mut warnings } = summary;
         let recorded =
@@ -381,7 +385,7 @@ impl WalletSession {
         Ok(code)
     }
 
-    /// Prints the policy unless JSON is wanted, and returns it as JSON.
+    /// Prints the policy as text unless `--json` was given, and returns the policy as JSON.
     fn report(&self, outcome: &str) -> Value {
         let (mut report, file) = (status_json(&self.keys.status), self.keys.stored_path().map(Path::to_string_lossy));
         if !self.json {

@@ -1,4 +1,4 @@
-//! `wallet proposals`.
+//! `wallet proposals`: lists a party's open proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -45,7 +45,7 @@ pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_j
     Ok(ExitCode::SUCCESS)
 }
 
-/// The references that the proposing transactions have given, as far as they are kept.
+/// Fetches the references of the transactions that created these proposals, unless those transactions were pruned.
 async fn references_of(
     client: &Client,
     proposals: &[Proposal],

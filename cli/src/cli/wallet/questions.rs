@@ -1,4 +1,4 @@
-//! The questions that a file of trades raises, at a terminal and in an error.
+//! Presents the questions that an ambiguous trade file raises, either as terminal prompts or in an error message.
 
 use std::io::{self, Write};
 
@@ -6,7 +6,7 @@ use anyhow::bail;
 use desk_engine::FileQuestion;
 use seams::shell;
 
-/// With the option that gives each answer, as a shell takes it.
+/// Formats a question and its choices, each with the shell-quoted option that selects it.
 pub(super) fn question_text(question: &FileQuestion) -> String {
     let option = question.option.replace('_', "-");
     let readings = (1..).zip(&question.readings).map(|(number, it)| {
@@ -16,7 +16,7 @@ pub(super) fn question_text(question: &FileQuestion) -> String {
     format!("{}:{}", printable(&question.subject()), readings.collect::<String>())
 }
 
-/// There is no default, because that would be a guess.
+/// Prompts the user to choose an interpretation of the file. There is no default, because any default would be a guess.
 pub(super) fn ask(question: &FileQuestion) -> anyhow::Result<String> {
     writeln!(io::stderr(), "{}", question_text(question))?;
     loop {
@@ -33,7 +33,7 @@ pub(super) fn ask(question: &FileQuestion) -> anyhow::Result<String> {
     }
 }
 
-/// A file's own characters must not steer the terminal.
+/// Removes control characters from a file's text, so that the text cannot control the terminal.
 pub(super) fn printable(text: &str) -> String {
     client::visible_text(&text.replace(char::is_control, " ")).into_owned()
 }

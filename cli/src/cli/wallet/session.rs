@@ -32,14 +32,14 @@ pub(super) struct WalletSession {
     pub(super) keys: Keyring,
     /// The request file to write instead of signing and submitting.
     pub(super) prepare: Option<PathBuf>,
-    /// Takes the place of the keys while a request is prepared.
+    /// The signer that is used instead of the keys while a request is prepared.
     pub(super) recorder: Arc<RecordingSigner>,
     pub(super) skips_prompts: bool,
     pub(super) book: AddressBook,
     pub(super) book_file: PathBuf,
     pub(super) json: bool,
     pub(super) progress: WriteProgress,
-    /// Set if the command's reference is taken as new, although the ledger may have forgotten it.
+    /// Set if the command's reference is treated as unused, although the ledger may have pruned an earlier use.
     pub(super) warning: OnceLock<String>,
     /// Whether to warn if a number without a decimal point counts minor units of an asset with decimals.
     pub(super) warns_of_minor_units: bool,
@@ -52,7 +52,7 @@ impl WalletSession {
         if command.signs_transaction() && self.prepare.is_none() {
             self.keys.require_spend_quorum()?;
         }
-        // whoever prepares a request for officers often has only the retired founding key
+        // The user who prepares a request for officers often has only the retired founding key.
         if self.prepare.is_none() || self.client.is_known_private() {
             self.keys.check_reader()?;
         }
@@ -179,7 +179,8 @@ impl WalletSession {
         }
     }
 
-    /// A number without a decimal point counts minor units, also once the asset is described: scripts rely on that.
+    /// Converts an amount to minor units. A number without a decimal point is already in minor units even if the asset
+    /// has decimals, because scripts rely on that.
     pub(super) async fn quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
         let decimals = description(&self.client, asset).await?.map(|known| known.decimals);
         let quantity = amount
@@ -347,7 +348,7 @@ impl WalletSession {
         Ok(())
     }
 
-    /// Prints the party's changes, from the first batch that is kept to the newest one.
+    /// Prints the changes to the party's holdings, from the first retained batch to the newest.
     async fn history(&self) -> anyhow::Result<ExitCode> {
         let (first, changes) = history::read(&self.client, self.keys.party()).await?;
         if first > 1 {
@@ -410,7 +411,7 @@ impl WalletSession {
     }
 }
 
-/// Asks whether an amount is the one that was meant. Anything but a yes is a no.
+/// Asks the user whether to continue with `subject`. Any input other than yes declines.
 pub(super) fn confirm(amount: &str) -> io::Result<bool> {
     write!(io::stderr(), "Continue with {amount}? [y/N] ")?;
     let mut typed = String::new();
@@ -418,7 +419,8 @@ pub(super) fn confirm(amount: &str) -> io::Result<bool> {
     Ok(["y", "yes"].iter().any(|yes| typed.trim().eq_ignore_ascii_case(yes)))
 }
 
-/// Adds to a shortage the assets that were needed, and assets of the party with the same symbol but another issuer.
+/// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same symbol
+/// but another issuer.
 pub(super) fn explain_shortage(account: &Account, needed: &[AssetType], fault: AccountFault) -> anyhow::Error {
     let AccountFault::Shortage(shortage) = fault else { return fault.into() };
     let (wallet, party) = (account.wallet(), account.party());
@@ -444,7 +446,8 @@ fn locked_to(account: &Account, terms: &TermsId) -> anyhow::Result<Vec<LiveOutpu
     Ok(locked)
 }
 
-/// Omits the allocations that renewed an expired proposal. If none has expired by this clock, the ledger decides about all.
+/// Returns only the expired allocations, omitting any that renewed the proposal. If none has expired by the local
+/// clock, returns all of them and lets the ledger decide.
 fn expired_among(mut locked: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
     let has_expired = |output: &LiveOutput| matches!(output.contract, Contract::Allocation(it) if it.expires_at <= now);
     if locked.iter().any(has_expired) {

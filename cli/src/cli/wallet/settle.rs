@@ -1,4 +1,4 @@
-//! `seriatim wallet settle`: carries out a file of trades with a desk's engine in this process, which has one party's keys.
+//! `seriatim wallet settle`: settles a trade file by running the desk engine in this process with one party's keys.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,11 +29,11 @@ use crate::cli::output::refuse_key_file;
 use crate::cli::progress;
 use crate::cli::signals::{INTERRUPTED, asked_to_stop};
 
-/// As a desk has it by default.
+/// The settlement strategy, which is the same as a desk's default.
 const STRATEGY: &str = "shards:4:200";
 /// How much of the file is read at once.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Reports that are printed together at most.
+/// The maximum number of line reports that are printed together.
 const REPORTS_PER_CHUNK: usize = 256;
 
 #[derive(Debug, Args)]
@@ -100,7 +100,7 @@ pub(super) struct SettleArguments {
     same_ledger: bool,
 }
 
-/// What the wallet's own options say.
+/// The client, keys and global wallet options that `settle` uses.
 pub(super) struct SettlingWallet {
     pub(super) client: Client,
     pub(super) keys: Keyring,
@@ -145,13 +145,13 @@ pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> a
     };
     let mut following = tokio::spawn(Arc::clone(&engine).run());
     tokio::select! {
-        // transactions that are under way are in the outbox, and the next run finishes them
+        // In-flight transactions are stored in the outbox, and the next run finishes them.
         fault = &mut following => Err(fault?.into()),
         ended = settled => ended,
     }
 }
 
-/// Does not wait for an output that a pager holds up.
+/// Reports the interruption and exits immediately, without waiting for output that a pager is blocking.
 fn exit_interrupted(dry_run: bool) -> ! {
     let rest = match dry_run {
         true => "Nothing was settled.",
@@ -177,7 +177,8 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Fails before anything is settled if the answer cannot be written, or would replace a key or a file that this command reads.
+/// Fails before anything is settled if the response file cannot be written, or would replace a key or a file that this
+/// command reads.
 fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow::Result<()> {
     if output.extension().is_some_and(|it| ["xlsx", "xls", "ods"].iter().any(|kind| it.eq_ignore_ascii_case(kind))) {
         bail!(
@@ -197,7 +198,7 @@ fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow:
             bail!("--output {} is {what}: choose another file", output.display());
         }
     }
-    // opening and closing a pipe would end its reader
+    // Skip pipes, because opening and closing a pipe would signal end of file to its reader.
     if existing.is_file() || existing.is_dir() {
         File::options().write(true).open(output).with_context(unwritable)?;
     }
@@ -238,7 +239,7 @@ fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<
 struct OnlyParty {
     name: String,
     signer: Arc<dyn Signer>,
-    /// Takes the place of the signer if the party has a party file or a policy.
+    /// Used instead of `signer` if the party has a party file or a policy.
     file: Option<PartyFile>,
 }
 
@@ -265,7 +266,7 @@ impl KeyService for OnlyParty {
     }
 }
 
-/// Begins the file, once all its questions are answered.
+/// Resolves any ambiguities in the file, prompting the user if possible, and then starts settling it.
 async fn begin(
     engine: &Engine,
     file: &SpooledFile,
@@ -327,7 +328,7 @@ impl SettleArguments {
     }
 }
 
-/// Prints each line's report and writes the answer. If either fails, the file is still settled to its end.
+/// Prints each line's report and writes the response file. If either output fails, the whole file is still settled.
 async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
     let FileRun { lines, reports, mut answer, .. } = run;
     let to_stdout = arguments.output.as_deref().is_some_and(is_standard_stream);
@@ -350,7 +351,7 @@ async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow
         let text = next.into_iter().map(|report| line_text(report, json)).collect::<anyhow::Result<String>>()?;
         bar.set_position(counts.values().sum());
         let bar = bar.clone();
-        // a pager may keep this waiting, and the engine has to go on
+        // Write on a blocking thread, because a pager may block the output while the engine must keep running.
         (listing, answers) =
             spawn_blocking(move || bar.suspend(|| (listing.write(text.as_bytes()), answers.write(&bytes)))).await?;
     }
@@ -392,7 +393,7 @@ fn summary(counts: &BTreeMap<LineStatus, u64>, dry_run: bool) -> String {
     text
 }
 
-/// An output that keeps its first failure. `None` takes everything, and writes nothing.
+/// An output stream that stores its first write error. `None` discards all output.
 struct ReportSink(Option<io::Result<Box<dyn Write + Send>>>);
 
 impl ReportSink {
@@ -401,7 +402,7 @@ impl ReportSink {
         Self(self.0.map(|output| output.and_then(written)))
     }
 
-    /// A reader that has left, such as `head`, is no failure.
+    /// Returns the first write error. A broken pipe, as when piping into `head`, is not an error.
     fn finish(self) -> anyhow::Result<()> {
         match self.0 {
             Some(Err(fault)) if fault.kind() != io::ErrorKind::BrokenPipe => Err(anyhow!(fault)),

@@ -1,7 +1,7 @@
-//! A swap in one transaction, by passing a file there and back: `offer`, `countersign`, `submit`, and `outcome`.
+//! Single-transaction swaps, agreed by exchanging files: `offer`, `countersign`, `submit` and `outcome`.
 //!
-//! Every step can be repeated, because terms settle once. Nothing is locked in between: if a party spends the positions that it has
-//! put in, the swap is rejected.
+//! Every step can safely be repeated, because the same terms settle only once. No funds are locked between the steps,
+//! so the swap is rejected if a party spends the positions that it contributed.
 
 mod arguments;
 mod file;
@@ -40,7 +40,7 @@ const VALIDITY_MS: u64 = 3_600_000;
 /// How far the clock of the party that offers may be ahead, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
-/// A swap as one of its parties sees it.
+/// The two legs of a swap, from the point of view of this wallet's party.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct OwnLegs {
     pays: Leg,
@@ -103,7 +103,7 @@ impl WalletSession {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Signs with the available spend keys. An offer binds nobody, so one key is enough.
+    /// Signs an offer with the available spend keys. An offer is not binding, so one key is enough.
     async fn sign_offer(&self, offer: SwapOffer) -> anyhow::Result<SignedOffer> {
         let (policy, spend) = (self.keys.status.id(), self.keys.policy().spend);
         let mut signatures = KeySignatures::new();
@@ -166,7 +166,7 @@ impl WalletSession {
             self.ask(&own).await?;
         }
         let share = self.share(&own, given).await?;
-        // a nonce that a repeated command finds again
+        // Use the terms' nonce, so that a repeated command uses the same nonce.
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
         if self.prepare.is_some() {
             return self.request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.text())).await;
@@ -230,7 +230,7 @@ impl WalletSession {
         if self.prepare.is_some() {
             return self.request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text())).await;
         }
-        // one officer's offer must not obtain the whole quorum's signatures unseen
+        // An offer signed by less than a quorum must be confirmed before the whole quorum signs the swap.
         if !has_quorum && !is_expected {
             self.ask(&own).await?;
         }
@@ -283,7 +283,7 @@ impl WalletSession {
         self.print_outcome(&outcome, Some(offer.terms()))
     }
 
-    /// The swap that a user has written.
+    /// Builds the legs of a swap from command-line arguments.
     async fn legs(
         &self,
         with: &str,
@@ -303,7 +303,7 @@ impl WalletSession {
         })
     }
 
-    /// The swap in an offer, which has been checked to be between this party and one other.
+    /// Extracts the legs of an offer. The caller has checked that the offer is between this party and one other.
     fn own_legs(&self, offer: &SwapOffer) -> Result<OwnLegs, SwapFault> {
         let party = self.keys.party();
         match offer.terms().legs[..] {
@@ -314,7 +314,7 @@ impl WalletSession {
         }
     }
 
-    /// Returns whether the user has said what to expect. Fails if that is another swap.
+    /// Returns whether the user passed `--expect`. Fails if `--expect` describes a different swap.
     async fn check_expected(&self, expected: &ExpectOption, own: &OwnLegs) -> anyhow::Result<bool> {
         let [with, pay, pay_asset, receive, receive_asset] = expected.expect.as_slice() else { return Ok(false) };
         let amount =
@@ -328,7 +328,7 @@ impl WalletSession {
         Ok(true)
     }
 
-    /// Has the user confirm a swap. Nothing is signed unseen, so this fails if nobody can be asked.
+    /// Asks the user to confirm a swap. Fails if prompting is impossible, because nothing may be signed without review.
     async fn ask(&self, own: &OwnLegs) -> anyhow::Result<()> {
         if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
             let swap = self.describe(own).await?;
@@ -350,7 +350,7 @@ impl WalletSession {
         Ok(())
     }
 
-    /// This party's reference, and positions that pay its leg.
+    /// Builds this party's share of the swap: its reference, and the positions that pay its leg.
     async fn share(&self, own: &OwnLegs, given: ReferenceOption) -> anyhow::Result<SwapShare> {
         let (reference, account) = (self.new_reference(given).await?, self.account().await?);
         let Leg { payer, asset, quantity, .. } = own.pays;
@@ -371,7 +371,8 @@ impl WalletSession {
         Ok(format!("this party pays {pays} to {} and receives {receives}", naming.party(&own.pays.receiver)))
     }
 
-    /// Prints what this party gives and gets. With `--json`, the result has the terms.
+    /// Prints the amounts that this party pays and receives. Prints nothing with `--json`, where the result includes
+    /// the terms.
     async fn show(&self, offer: &SwapOffer, own: &OwnLegs) -> anyhow::Result<()> {
         if !self.json {
             println!("terms {}\n    {}", offer.terms().id(), self.describe(own).await?);
@@ -385,7 +386,7 @@ impl WalletSession {
         Ok(())
     }
 
-    /// Prints what was written, and the next step.
+    /// Reports that an offer or acceptance file was written, and prints the next step.
     fn print_written(&self, word: &str, offer: &SwapOffer, file: &Path, acceptance: Option<&SwapAcceptance>) {
         let (file, valid_until) = (file.display().to_string(), history::time(offer.valid_until()));
         if self.json {
@@ -424,8 +425,8 @@ fn earlier_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<A
     is_taken(file).then(|| AcceptedOffer::read(file).ok().filter(is_replaced).with_context(refusal)).transpose()
 }
 
-/// The reference with which a file is written again: the one that it has, even if it is not typed again. Without it, the same trade
-/// could settle once more in another way.
+/// Returns the reference of the existing file, which a rewrite must preserve even if `--reference` is omitted. Without
+/// the reference, the same trade could settle a second time by another method.
 fn keep_reference(
     given: ReferenceOption,
     earlier: Option<&SettlementReference>,
@@ -443,7 +444,7 @@ fn keep_reference(
 }
 
 fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Result<u64> {
-    // half of the ledger's maximum, which leaves the other half for clocks that differ
+    // Use half of the ledger's maximum, which leaves the other half for clock skew.
     let longest = context.limits.validity_ms_max / 2;
     match expires_in.map(millis) {
         None => Ok(VALIDITY_MS.min(longest)),

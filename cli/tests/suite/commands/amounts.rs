@@ -1,4 +1,4 @@
-//! Amounts, limits and settings as people write them, with a real node.
+//! Tests of how user-written amounts, limits and settings are interpreted, against a real node.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use super::basics::{errors, run, seriatim, text};
 use super::first_day::Wallets;
 use super::support::{TestCluster, eventually};
 
-/// Runs a command line at a pseudo-terminal, at which this is typed. Returns whether it has succeeded, and what it has shown.
+/// Runs a command line in a pseudo-terminal and types `input`. Returns whether the command succeeded, and its output.
 async fn at_a_terminal(line: String, typed: &'static str) -> (bool, String) {
     let run = move || {
         let mut script = Command::new("script");

@@ -1,4 +1,4 @@
-//! The command line as users call it.
+//! Tests of basic commands, run as subprocesses the way users run them.
 
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -251,7 +251,7 @@ async fn alice_and_bob_swap_from_the_command_line() {
     assert_eq!(nets, ["1000", "0", "-100", "0", "0", "30"]);
 }
 
-/// In a container, a command is process 1.
+/// Covers containers, in which the command runs as process 1.
 #[test]
 #[ignore = "needs root"]
 fn a_command_that_is_process_1_ends_when_it_is_told_to() {
@@ -266,7 +266,7 @@ fn a_command_that_is_process_1_ends_when_it_is_told_to() {
         if let Ok(children) = std::fs::read_to_string(&listed)
             && let Some(child) = children.split_whitespace().next()
         {
-            // a signal that comes before it listens is lost
+            // A signal that arrives before the command installs its handler is lost, so keep sending it.
             reported = Command::new("kill").args(["-TERM", child]).status().unwrap().success() || reported;
         }
         if Instant::now() > deadline {

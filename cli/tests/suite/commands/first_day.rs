@@ -1,4 +1,4 @@
-//! The commands that users try on their first day.
+//! Tests of the commands that new users try first.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -122,7 +122,7 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
     assert!(!failed.status.success() && reported["outcome"] == "failed", "{reported}");
     assert!(reported["detail"]["message"].as_str().unwrap().contains("this party has CASH@"), "{reported}");
     assert!(reported["detail"]["code"] == 400 && reported["detail"]["advice"].is_string(), "{reported}");
-    // errors that the wallet finds before it sends anything have the ledger's numbers as well
+    // Errors that the wallet detects before sending anything also have the ledger's error codes.
     let cash = format!("CASH@{alice}");
     let with_oneself = ["propose", &bob, "1", &cash, "1", &cash, "--json"];
     let reported: Value = serde_json::from_str(&text(&wallets.any("bob", &with_oneself).await)).unwrap();
@@ -188,7 +188,8 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     };
     let mut wallets = Wallets::at("127.0.0.1:1");
     wallets.run_ok("alice", &["keygen"]).await;
-    // Taking the usual ports later could break another test's cluster. With its fourth port occupied, this one avoids them.
+    // Binding the default ports later could break another test's cluster. Occupying the fourth default port makes this
+    // cluster choose other ports.
     let _usual = TcpListener::bind("127.0.0.1:7404");
     let mut taken = Vec::new();
     for (number, held) in [(0, "1"), (1, "2"), (2, "3")] {
@@ -211,7 +212,7 @@ async fn single_node_dev() -> AnnouncedProcess {
     AnnouncedProcess::dev(&["--nodes", "1", "--validators", "0"]).await
 }
 
-/// Before it ends, the command verifies the history that is kept.
+/// `seriatim dev` verifies the retained history before it exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_development_cluster_with_pruned_history_stops_successfully() {
     let dev = single_node_dev().await;
@@ -229,7 +230,7 @@ async fn a_development_cluster_with_pruned_history_stops_successfully() {
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }
 
-/// A prover may have made its copy after the last batch.
+/// A prover may have written its checkpoint after the last batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_verification_accepts_a_copy_that_no_batch_follows() {
     let dev = single_node_dev().await;
@@ -249,7 +250,7 @@ async fn the_last_verification_accepts_a_copy_that_no_batch_follows() {
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }
 
-/// Whenever it is stopped: here as soon as the cluster has a directory, that is while it starts.
+/// Stops each command during startup, as soon as its cluster has a directory.
 #[test]
 fn a_temporary_cluster_leaves_nothing_behind_however_it_is_stopped() {
     let is_empty = |place: &Path| std::fs::read_dir(place).unwrap().next().is_none();
@@ -295,7 +296,7 @@ fn a_panic_in_a_tool_says_what_happened() {
         );
     }
     let mut this_test = std::process::Command::new(std::env::current_exe().unwrap());
-    // a core dump goes there
+    // Any core dump is written to this directory.
     let directory = tempfile::tempdir().unwrap();
     let ended =
         this_test.args(["a_panic_in_a_tool", "--nocapture"]).env(PANICS, "1").current_dir(&directory).output().unwrap();
@@ -325,7 +326,7 @@ async fn a_wallet_takes_and_shows_names_decimals_and_references() {
     wallets.run_ok("alice", &["describe", "USD", "US dollar", "--decimals", "2"]).await;
     wallets.run_ok("alice", &["issue", "USD", "2000.00"]).await;
     wallets.run_ok("bob", &["issue", "BOND", "50"]).await;
-    // as scripts have always written it
+    // An amount without a decimal point is in minor units, as existing scripts expect.
     wallets.run_ok("alice", &["transfer", "bob", "100", "USD"]).await;
     assert_eq!(wallets.json("alice", &["balance"]).await[0]["free"], "199900");
     assert!(wallets.run_failing("alice", &["transfer", "bbo", "1", "USD"]).await.contains("unknown name"));
@@ -367,7 +368,7 @@ async fn a_wallet_takes_what_looks_the_same_for_the_same() {
     assert!(wallets.run_failing("alice", &issue("INV-2")).await.contains("214"));
     assert!(wallets.run_failing("alice", &issue("INV-\u{202e}3")).await.contains("U+202E"));
 
-    // as the SDK and earlier releases store it
+    // Store references without normalising them, as the SDK and earlier releases do.
     let key = client::Key::load(Path::new(&wallets.key("alice"))).unwrap();
     let account = client::Account::open(&cluster.client(), key).await.unwrap();
     for (stored, shown) in [("INV-\u{202e}4", "INV-<U+202E>4"), ("INV-5\u{3164}", "INV-5<U+3164>")] {

@@ -1,4 +1,4 @@
-//! The help, and the shortcuts `status` and `backup`.
+//! Tests of the help output and of the `status` and `backup` shortcuts.
 
 use serde_json::Value;
 

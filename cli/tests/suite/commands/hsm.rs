@@ -1,4 +1,4 @@
-//! `seriatim key`, and the guide to keys in an HSM.
+//! Tests of `seriatim key` and of the HSM guide's commands.
 
 use std::process::Command;
 

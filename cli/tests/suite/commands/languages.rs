@@ -1,4 +1,5 @@
-//! The manual's examples in other languages, and both OpenAPI documents against what the servers really answer.
+//! Runs the manual's examples in other languages, and checks both OpenAPI documents against the servers' actual
+//! responses.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Commands in help texts and in messages must survive a shell, and oversized input must be refused.
+//! Checks that commands in help texts and messages can be pasted into a shell, and that oversized input is refused.
 
 use std::process::Command;
 
@@ -18,7 +18,7 @@ fn arguments_in(line: &str) -> Vec<Vec<String>> {
     text(&done).lines().map(|call| call.split_terminator('\0').map(str::to_owned).collect()).collect()
 }
 
-/// Why a command is invalid. A placeholder, such as `KEY` or `67dc93…`, may stand for any value.
+/// Returns the parse error of an invalid command. A placeholder, such as `KEY` or `67dc93…`, may stand for any value.
 fn fault_of(tree: &mut clap::Command, arguments: &[String]) -> Option<String> {
     let error = tree.try_get_matches_from_mut(arguments).err()?;
     let value = error.get(ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Private ledgers and confined tokens, on real processes: two parties trade with marked amounts, and a third asks for them.
+//! Tests of private ledgers and party-scoped tokens with real processes. Two parties trade recognisable amounts, and a
+//! third party tries to read them.
 
 mod venue;
 mod grpc;

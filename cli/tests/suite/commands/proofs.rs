@@ -49,7 +49,7 @@ async fn commands_verify_a_ledger_and_an_attestation_and_show_a_batch() {
     assert!(replayed.status.success() && text(&replayed).contains("proved: replaying"), "{}", text(&replayed));
     let untrusted = run(&["verify", "attestation", &attestation, "--prover-key", &stranger]).await;
     assert!(!untrusted.status.success(), "{}", text(&untrusted));
-    // With a copy of a replay, only the later batches are fetched. Every prover serves such a copy.
+    // With a checkpoint, only the later batches are fetched. Every prover serves a checkpoint.
     let (copy, later) = (path("replay.copy"), path("later.copy"));
     let half = run(&[&ledger[..], &["--to", "3", "--save-replay", &copy]].concat()).await;
     assert!(half.status.success(), "{}", text(&half));

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// Longer than any step on the page takes.
+/// The time to wait for a line of output, which is longer than any quickstart step takes.
 const LINE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The marker that a terminal prints after each line.
 const DONE: &str = "done-with-a-line";
@@ -78,7 +78,7 @@ impl Terminal {
         output_text.join("\n")
     }
 
-    /// Sends Ctrl-C to everything that runs in the terminal. The running command must end successfully.
+    /// Sends Ctrl-C to everything that runs in the terminal. The running command must exit successfully.
     fn interrupt(mut self) {
         kill_process_group(Pid::from_child(&self.shell), Signal::INT).unwrap();
         self.enter("echo ended with $?");
@@ -138,7 +138,7 @@ fn the_quickstart_works_as_it_is_typed() {
             .contains("GOLD@alice has never been issued")
     );
     second.done("bob withdraw $(awk '/^terms/ { print $2 }' typo)");
-    // the desk of the manual acts for the same Alice and Bob
+    // The desk example in the manual uses the same Alice and Bob.
     let ready = "coproc seriatim desk --http-listen 127.0.0.1:0 --ready-json --attached; read -r READY <&${COPROC[0]}";
     second.done(ready);
     second.done(r#"DESK=http://$(sed -E 's/.*"http":"([^"]*)".*/\1/' <<< "$READY")"#);

@@ -1,4 +1,5 @@
-//! References that come again after their batches are pruned, at a desk and a wallet that have never seen them.
+//! Tests that resubmit references after their batches are pruned, through a desk and a wallet that have never seen
+//! those references.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use super::support::{TestCluster, commit_something, eventually, in_time};
 const FORGOTTEN: &str = "the ledger has pruned references from before ";
 const FILE: &str = "action,reference,party,counterparty,deliver\npay,P,alice,bob,10.00 USD\npay,N,alice,bob,1.00 USD\n";
 
-/// A running desk, with the keys and the address book of its folder's parent.
+/// A running desk that uses the keys and address book in the parent of its data directory.
 struct RunningDesk {
     _child: ChildProcess,
     http: String,
@@ -99,7 +100,8 @@ async fn first_desk(cluster: &TestCluster, folder: &Path, protocol: Protocol) ->
     desk
 }
 
-/// Waits until all batches so far have left the history, and lets them leave the disk.
+/// Waits until all existing batches are pruned from the history, then flushes the state so that they can be removed
+/// from disk.
 async fn prune(cluster: &TestCluster) {
     let (client, state) = (cluster.client(), cluster.node(1).replica().state());
     let batch = state.head().batch;
@@ -215,7 +217,7 @@ async fn a_desk_with_an_empty_journal_knows_pruned_messages_by_their_own_referen
     assert_eq!(counts(&second, file.replace("S-500", "S-600")).await, [1, 0, 3]);
     assert_eq!(counts(&second, file.clone()).await, [3, 1, 0]);
     assert_eq!(second.get("parties/bob/balances").await, before);
-    // further instructions of these trades are not taken for the first ones
+    // New instructions for the same trades are not mistaken for the original instructions.
     assert_eq!(counts(&second, sold("BOB-4", "S-5001") + &sold("BOB-5", "S-5003")).await, [0, 2, 0]);
     for reference in ["BOB-4", "BOB-5"] {
         assert_eq!(second.get(&format!("settlements/{reference}")).await["status"], "open");

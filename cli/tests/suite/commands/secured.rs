@@ -13,7 +13,7 @@ use super::basics::{run, seriatim};
 use super::support::{eventually, in_time};
 use super::support_bundle::unpacked;
 
-/// A process that prints its addresses as a line of JSON. Dropping it kills it.
+/// A child process that prints its addresses as a line of JSON. The process is killed on drop.
 pub(crate) struct AnnouncedProcess {
     child: ChildProcess,
     pub(crate) printed: Value,
@@ -34,7 +34,7 @@ impl AnnouncedProcess {
         Self { child, printed: serde_json::from_str(&line).unwrap() }
     }
 
-    /// Sends Ctrl-C. Returns whether the process ended successfully.
+    /// Sends Ctrl-C. Returns whether the process exited successfully.
     pub(crate) fn interrupt(self) -> bool {
         self.child.signal(Signal::INT);
         self.child.wait().unwrap().success()
@@ -207,7 +207,7 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
     let plain = run(&["wallet", "--key", path(&key), "--endpoint", &endpoints[1], "balance"]).await;
     let said = String::from_utf8_lossy(&plain.stderr);
     assert!(said.contains("317 Unreachable") && said.contains("set --tls-ca"), "{said}");
-    // the cluster verifies every attestation before it ends
+    // `seriatim dev` verifies every attestation before it exits.
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }
 

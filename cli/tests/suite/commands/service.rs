@@ -25,7 +25,7 @@ async fn a_service_that_is_killed_settles_every_trade_once() {
     let mut kills = 0;
     for lines_before_kill in [1, 60, 150, 250] {
         let (before, mut service) = (written(), start());
-        // in the middle of its work, at a later point each time
+        // Kill the service in the middle of its work, at a later point each time.
         while written() < before + lines_before_kill && service.try_wait().unwrap().is_none() {
             sleep(Duration::from_millis(2)).await;
         }

@@ -1,4 +1,4 @@
-//! `seriatim wallet settle`.
+//! Tests of `seriatim wallet settle`.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -12,7 +12,7 @@ use super::support::TestCluster;
 
 const TRADES: &str = include_str!("../../../../desk/trades/samples/trades.csv");
 
-/// A folder in which Alice has 1000.00 USD, and Bob 50 BOND.
+/// A directory with two wallets: Alice's, with 1000.00 USD, and Bob's, with 50 BOND.
 struct TwoWallets<'a> {
     folder: &'a Path,
     endpoint: &'a str,
@@ -142,7 +142,7 @@ async fn an_interrupted_file_says_so_and_is_finished_by_the_next_run() {
         fs::write(wallets.folder.join("pay.csv"), format!("ref,to,amount\n{rows}")).unwrap();
         let mut command = wallets.command("alice", "settle pay.csv");
         let mut settling = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        // the rest stays unread, which holds the file up
+        // Leave the rest of the output unread, which blocks the command.
         let mut listing = settling.stdout.take().unwrap();
         listing.read_exact(&mut [0]).unwrap();
         assert!(errors(&wallets.run_failing("alice", "settle pay.csv")).contains("another file is being settled"));

@@ -1,4 +1,4 @@
-//! Scripts that start processes and use them without waiting.
+//! Tests of scripts that start processes and use them without waiting for readiness.
 
 use std::fs;
 use std::process::Command;
@@ -39,7 +39,7 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     assert_eq!(output("members").matches(r#""key": ""#).count(), 2, "{}", output("members"));
 }
 
-/// The clusters share a new network namespace, in which the usual ports are free.
+/// The clusters share a new network namespace, in which the default ports are free.
 #[test]
 #[ignore = "needs root"]
 fn two_development_clusters_start_at_the_same_moment() {

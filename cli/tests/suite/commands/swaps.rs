@@ -1,4 +1,4 @@
-//! A swap in one transaction, by passing files between two wallets.
+//! Tests of single-transaction swaps, in which two wallets exchange files.
 
 use std::fs;
 
@@ -9,7 +9,8 @@ use super::first_day::Wallets;
 use super::support::{TestCluster, eventually};
 use super::verdicts::{funded, verify};
 
-/// Whether the command succeeds, and all that it prints. A word that begins with `/` is a file beside the keys.
+/// Runs a wallet command, and returns whether it succeeded and all of its output. An argument that begins with `/`
+/// names a file in the key directory.
 async fn run(wallets: &Wallets, name: &str, command: &str) -> (bool, String) {
     let word = |word: &str| word.strip_prefix('/').map_or_else(|| word.to_owned(), |file| wallets.key(file));
     let words: Vec<String> = command.split_whitespace().map(word).collect();
@@ -48,7 +49,7 @@ async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
         ],
     )
     .await;
-    // as a mail program on Windows saves it
+    // Rewrite the offer as an email client on Windows would save it.
     let quoted: String =
         fs::read_to_string(wallets.key("offer")).unwrap().lines().map(|line| format!("> {line}\r\n")).collect();
     fs::write(
@@ -127,7 +128,7 @@ async fn a_swap_that_fails_or_expires_can_be_offered_again() {
         ("bob", &COUNTERSIGN.replace("/accepted", "/short"), true, "countersigned"),
     ];
     expect(&wallets, &steps).await;
-    // the ledger is idle, so its time passes only because Bob asks
+    // The ledger is idle, so log time advances only because of Bob's queries.
     eventually(|| async { run(&wallets, "bob", "outcome /short").await.1.contains("200 Expired").then_some(()) }).await;
     let steps = [
         ("bob", COUNTERSIGN, false, "442"),
@@ -156,7 +157,7 @@ async fn a_renewed_swap_keeps_both_references() {
         ("alice", OFFER, true, "A-1"),
     ];
     expect(&wallets, &steps).await;
-    // in a mail in Latin-1
+    // Embed the offer in an email encoded as Latin-1.
     fs::write(
         wallets.key("offer"),
         [b"Gr\xfc\xdfe\n".as_slice(), &fs::read(wallets.key("offer")).unwrap()].concat(),

@@ -1,4 +1,4 @@
-//! Receipts and proofs as their holders verify them: the verdict, expectations, and files that were changed.
+//! Tests of receipt and proof verification: verdicts, `--expect`, and tampered files.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::basics::{errors, run, text};
 use super::first_day::Wallets;
 use super::support::{CLUSTER, TestCluster, eventually};
 
-/// Whether `verify` succeeds, and all that it prints.
+/// Runs `seriatim verify`, and returns whether it succeeded and all of its output.
 pub(super) async fn verify(kind: &str, file: &str, trust: &[&str], more: &str) -> (bool, String) {
     let done = run(&[&["verify", kind, file], trust, &more.split_whitespace().collect::<Vec<_>>()].concat()).await;
     (done.status.success(), text(&done) + &errors(&done))
@@ -93,7 +93,7 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
     assert!(!holds && said.starts_with("committed: ") && said.contains("--with-transaction"), "{said}");
 }
 
-/// A file that release 84683be wrote.
+/// Returns the path of a fixture file written by release 84683be.
 fn released(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/verdicts").join(name).to_str().unwrap().to_owned()
 }
@@ -129,7 +129,7 @@ async fn files_of_the_last_release_verify_and_get_their_verdicts() {
             said.contains(" minor units of USD@party1") && said.contains("\ntaken on trust:\n"),
             "{name}: {said}"
         );
-        // these desks proved neither names nor decimals
+        // Desks of that release did not prove names or decimals.
         let (holds, said) = verify(kind, &released(name), &["--strict", "--cluster=dev", &nodes], more).await;
         assert_eq!(
             (holds, said.contains("could not be checked")),
@@ -183,7 +183,7 @@ async fn a_file_whose_readable_part_was_changed_is_refused() {
     }
 }
 
-/// The SDK knows every member that nodes write today.
+/// Checks that the SDK recognises every JSON field that nodes currently write.
 #[tokio::test]
 async fn what_nodes_write_is_what_the_verifier_expects() {
     use client::verdict::{AttestationFile, FixedKeys, ProofVerdict, ReceiptFile, read_signed_head};
@@ -209,7 +209,7 @@ async fn what_nodes_write_is_what_the_verifier_expects() {
         file.verify(&mut FixedKeys::new(ledger.trusted()), &client::AddressBook::default()).map(|it| it.verdict()).ok()
     };
     assert_eq!(verdict(&receipt), Some(ProofVerdict::Failed));
-    // as the first release worded it
+    // The first release's wording is still accepted.
     receipt["record"]["reason"]["meaning"] = json!("A command found less than it needs in the payer's positions.");
     assert_eq!(verdict(&receipt), Some(ProofVerdict::Failed));
     receipt["record"]["reason"]["meaning"] = json!("It was paid all the same.");

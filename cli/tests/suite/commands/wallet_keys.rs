@@ -1,4 +1,4 @@
-//! Key rotation, signing policies and signing requests, as wallet users type them.
+//! Tests of key rotation, signing policies and signing requests, written as shell commands.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -15,7 +15,8 @@ use super::interrupts::relay_until;
 use super::secured::AnnouncedProcess;
 use super::support::{CLUSTER, TestCluster, in_time};
 
-/// `w NAME` is the wallet with NAME.key. `sign FILE NAME...` signs without a usable endpoint, because the CA is missing.
+/// Shell functions for the test scripts. `w NAME` runs the wallet with NAME.key. `sign FILE NAME...` signs offline,
+/// which is forced by naming a missing CA file.
 const FUNCTIONS: &str = r#"
 w() { name=$1; shift; seriatim wallet --key $name.key "$@"; }
 sign() { file=$1; shift; for officer; do w $officer request sign $file --yes --tls-ca missing || return; done; }
@@ -70,7 +71,8 @@ impl WalletShell {
         (output.status.success(), text(&output) + &errors(&output))
     }
 
-    /// Runs each line. It must succeed and print what follows `=>`, or fail and print what follows `!>`.
+    /// Runs each line as a command. The command must succeed and print the text after `=>`, or fail and print the text
+    /// after `!>`.
     pub(super) fn expect(&self, lines: &str) {
         let mut failures = String::new();
         for line in lines.trim().lines() {

@@ -1,4 +1,4 @@
-//! `seriatim status --watch` in a real terminal, beside `seriatim dev --example`.
+//! Tests `seriatim status --watch` in a real terminal, against `seriatim dev --example`.
 
 use super::wallet_keys::WalletShell;
 

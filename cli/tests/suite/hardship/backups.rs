@@ -14,9 +14,11 @@ use super::clients::{asset, commit, commit_something, eventually, in_time, key};
 use super::disks::SmallDisk;
 use super::process::NodeProcess;
 
-/// In bytes per second. A backup of a ledger from [`fill`] then takes longer than the test needs to interrupt it.
+/// The lowest backup rate, in bytes per second. At this rate, backing up a ledger from [`fill_ledger`] takes long
+/// enough for the test to interrupt it.
 const LOWEST_RATE: &str = "65536";
-/// Four seconds for each piece of a mebibyte. A node that stops still delivers up to three pieces, and the reader sets the pace.
+/// A backup rate, in bytes per second, of four seconds per 1 MiB chunk. A stopping node still delivers up to three
+/// chunks, at the rate that the reader sets.
 const DRAINING_RATE: &str = "262144";
 /// The marker file that is in a data directory until its restore is complete.
 const UNFINISHED: &str = "RESTORE.unfinished";
@@ -51,7 +53,7 @@ fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The name and the message of a fault, as `--json` prints them.
+/// Runs a command that must fail, and returns the fault's name and message from its `--json` output.
 async fn fault(arguments: &[&str]) -> (String, String) {
     let refused = run(&[arguments, &["--json"]].concat()).await;
     assert_eq!(refused.status.code(), Some(1), "{arguments:?}: {}", errors(&refused));
@@ -124,7 +126,7 @@ async fn an_interrupted_backup_is_reported_as_incomplete() {
         let again = ["admin", "backup", place.to_str().unwrap(), "--endpoint", &node.grpc];
         assert_eq!(fault(&again).await.0, "NotEmpty");
         fs::remove_dir_all(&place).unwrap();
-        // the advice of the error message works
+        // Following the error message's advice works.
         take_backup(&node, &place).await;
         let verified = run(&["verify", "backup", place.to_str().unwrap()]).await;
         assert!(verified.status.success(), "{}", errors(&verified));
@@ -188,7 +190,7 @@ async fn no_node_starts_from_a_killed_restore() {
         }
         assert_eq!(fault(&restoring(&place, data_dir)).await.0, "RestoreUnfinished");
     }
-    // the advice of the error message works
+    // Following the error message's advice works.
     let data_dir = unfinished.pop().unwrap();
     fs::remove_dir_all(&data_dir).unwrap();
     let restored = run(&restoring(&place, &data_dir)).await;

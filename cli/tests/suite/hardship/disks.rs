@@ -1,4 +1,4 @@
-//! Disks that are full or damaged, or belong to another node.
+//! Tests of disks that are full, are corrupt, or belong to another node.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -160,12 +160,12 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// How a node reacts to damaged data.
+/// How a node reacts to corrupt data.
 #[derive(Debug, PartialEq, Eq)]
 enum DamageReaction {
-    /// It serves everything that it had acknowledged.
+    /// The node serves everything that it had acknowledged.
     Intact,
-    /// It does not start, ends, or refuses to answer, and always names the reason.
+    /// The node fails to start, exits, or refuses requests, and always reports the reason.
     Refused,
 }
 
@@ -220,7 +220,7 @@ async fn a_flipped_byte_anywhere_on_disk_is_never_served_in_full() {
     assert_flips_are_never_served(|length| vec![1, length / 2, length.saturating_sub(20)]).await;
 }
 
-/// `places` returns the offsets to corrupt in a file of a given length.
+/// `offsets` returns the offsets to corrupt in a file of a given length.
 async fn assert_flips_are_never_served(places: fn(u64) -> Vec<u64>) {
     let directory = tempfile::tempdir().unwrap();
     let original = directory.path().join("original");

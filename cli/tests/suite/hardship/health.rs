@@ -21,7 +21,7 @@ fn client(address: &str) -> Client {
 }
 
 fn assert_ends_with_problem((status, events): (u16, BufReader<TcpStream>)) {
-    // the limit ends a stream that has only keep-alives
+    // The line limit stops the test from reading a stream of keep-alives for ever.
     let lines: Vec<String> = events.lines().take(40).map(Result::unwrap).collect();
     assert!(status == 200 && lines.len() < 40 && lines.iter().any(|line| line == "event: problem"), "{lines:?}");
 }

@@ -219,7 +219,7 @@ async fn hostile_clients_neither_stop_an_honest_one_nor_fill_the_memory() {
     node.stop();
 }
 
-/// Asks for the node's health over this connection, and returns the first line of the answer.
+/// Requests the node's health over this connection, and returns the first line of the response.
 async fn status_line(connection: &mut TcpStream) -> String {
     connection.write_all(b"GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     let mut answer = [0; 4_096];
@@ -241,7 +241,7 @@ async fn connections_that_say_nothing_are_closed() {
     .map(|(address, sent)| async move {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(sent).await.unwrap();
-        // a reset counts as well: what matters is that the node ends the connection
+        // A connection reset is also acceptable, as long as the node closes the connection.
         let mut answer = Vec::new();
         drop(stream.read_to_end(&mut answer).await);
     });

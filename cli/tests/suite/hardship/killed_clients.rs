@@ -21,13 +21,13 @@ use tokio::time::sleep;
 use super::clients::{asset, commit, eventually, in_time, key};
 use super::process::NodeProcess;
 
-/// Marks the process that is killed, and passes it the node's address and the strategy. It keeps its files in its working
-/// directory.
+/// The environment variable that makes a test process act as the trader, and passes the node's address and the
+/// strategy. The trader stores its files in its working directory.
 const TRADER: &str = "SERIATIM_TEST_TRADER";
 /// The contention strategy of each run.
 const STRATEGIES: [&str; 7] =
     ["serial", "batching:5", "per-position:1", "bookkeeping:5", "shards:8:2", "p99:8:2", "split"];
-/// The number of settlements that are under way together.
+/// The number of settlements in flight at once.
 const CONCURRENCY: usize = 6;
 /// The number of settlements after which a process may be killed.
 const SETTLED_MIN: usize = 20;
@@ -44,7 +44,7 @@ fn stock() -> AssetType {
     asset(&key(2))
 }
 
-/// Appends a line. It survives the death of the process.
+/// Appends a line without buffering, so that the line survives if the process is killed.
 fn append_line(file: &Path, line: &str) {
     let mut file = File::options().create(true).append(true).open(file).unwrap();
     file.write_all(format!("{line}\n").as_bytes()).unwrap();

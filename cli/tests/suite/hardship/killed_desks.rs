@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::clients::in_time;
 use super::process::NodeProcess;
 
-/// A running desk. Dropping it kills it with SIGKILL.
+/// A running desk process, which is killed with SIGKILL on drop.
 pub(super) struct DeskProcess {
     _child: ChildProcess,
     pub(super) http: String,
@@ -28,7 +28,7 @@ impl DeskProcess {
         Self::start_as(Command::new(env!("CARGO_BIN_EXE_seriatim")), node, directory)
     }
 
-    /// `command` is the binary with its environment.
+    /// Starts a desk with `command`, which names the binary and sets its environment.
     pub(super) fn start_as(mut command: Command, node: &NodeProcess, directory: &Path) -> Self {
         command.args(["desk", "--attached", "--ready-json", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc]);
         let (child, line) = ChildProcess::announced(command.arg("--data-dir").arg(directory)).unwrap();
@@ -46,7 +46,7 @@ impl DeskProcess {
         response.into_body()
     }
 
-    /// Sends all payments, and returns the references and transactions of the first `count` answers or more.
+    /// Sends all payments, and returns the references and transaction ids from at least the first `count` responses.
     async fn pay(&self, payments: usize, count: usize) -> Vec<(String, String)> {
         let line = |number| {
             let reference = format!("P-{number}");
@@ -100,7 +100,7 @@ async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
     }
     acknowledged.extend(desk.pay(payments, payments).await);
 
-    // what the ledger itself has, without the desk
+    // Read the payments directly from the ledger, bypassing the desk.
     let client = node.client();
     let newest = client.position(client::Consistency::Linearizable).await.unwrap().batch;
     let (mut batches, mut reached, mut paid) = (client.events(1, &[]).await.unwrap(), 0, BTreeMap::new());

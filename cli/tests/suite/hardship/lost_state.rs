@@ -7,7 +7,8 @@ use service::lost_state::INVENTORY_FILE;
 use super::clients::in_time;
 use super::site::Site;
 
-/// Checks twice, because a refusal must not create a replacement.
+/// Asserts that the process refuses to start. Runs it twice, because a refusal must not create a replacement for the
+/// lost file.
 async fn assert_refused(site: &Site, command: &str, file: &str, name: &str) {
     for _ in 0..2 {
         let mut refused = site.spawn(command);

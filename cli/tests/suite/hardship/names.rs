@@ -31,7 +31,7 @@ impl NamedCluster {
         Self { site, addresses: free_addresses(3) }
     }
 
-    /// `setup` gets each node's id as `$id`.
+    /// Starts the three nodes. The shell command `setup` runs before each node, with the node id in `$id`.
     pub(super) fn start(&self, setup: &str) -> [Server; 3] {
         let members = [1, 2, 3].map(|id| format!("{id}={}", self.name(id))).join(",");
         let spawn = |id: usize| {
@@ -41,7 +41,7 @@ impl NamedCluster {
         [1, 2, 3].map(spawn).map(Server::ready)
     }
 
-    /// Points a node's name at a proxy for that node, in each of these views.
+    /// Makes a node's host name resolve to a proxy for that node, in each of the given resolver views.
     pub(super) async fn behind_proxy(&self, id: usize, views: &[&str]) -> TcpProxy {
         for view in views {
             fs::write(self.site.path(&format!("node-{id}.test{view}")), "127.0.0.2").unwrap();

@@ -1,4 +1,5 @@
-//! Commands, desks and provers whose endpoints lead to two ledgers, or to one that is formed anew while they run.
+//! Tests of commands, desks and provers whose endpoints point to two different ledgers, or to a ledger that is
+//! recreated while they run.
 
 use std::fs;
 use std::path::Path;

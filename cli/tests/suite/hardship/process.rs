@@ -12,7 +12,7 @@ use test_cluster::clients::connect;
 
 use crate::probes::wait_until_ready;
 
-/// A running node. Dropping it kills it.
+/// A running node process, which is killed on drop.
 pub(crate) struct NodeProcess {
     child: ChildProcess,
     log: NamedTempFile,
@@ -20,11 +20,11 @@ pub(crate) struct NodeProcess {
     pub(crate) http: String,
 }
 
-/// A node process that has ended.
+/// The exit status and log of a node process that has exited.
 #[derive(Debug)]
 pub(crate) struct NodeExit {
     pub(crate) status: ExitStatus,
-    /// Everything that it wrote to its log.
+    /// The node's complete log output.
     pub(crate) errors: String,
 }
 
@@ -34,14 +34,14 @@ impl NodeProcess {
         Self::start_of(directory, id, "test", "127.0.0.1:0")
     }
 
-    /// As [`Self::start`], for a ledger of this name at this address.
+    /// Like [`Self::start`], but with the given ledger name and listen address.
     pub(crate) fn start_of(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, NodeExit> {
         let mut node = Self::spawn(directory, id, ledger, listen)?;
         wait_until_ready(&mut node.child, &node.http).map_err(|status| NodeExit { status, errors: node.log() })?;
         Ok(node)
     }
 
-    /// As [`Self::start_of`], for a node that may never become ready.
+    /// Spawns a node without waiting for it to become ready.
     pub(crate) fn spawn(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, NodeExit> {
         // the log is elsewhere, because the data's disk may be full
         let log = NamedTempFile::new().unwrap();
@@ -74,7 +74,7 @@ impl NodeProcess {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1_024
     }
 
-    /// The exit status and the log, if the process has ended.
+    /// The exit status and the log, if the process has exited.
     pub(crate) fn ended(&mut self) -> Option<NodeExit> {
         let status = self.child.exit_status()?;
         Some(NodeExit { status, errors: fs::read_to_string(self.log.path()).unwrap() })

@@ -16,7 +16,8 @@ use super::clients::{HANG_TIMEOUT, commit, commit_something, eventually, in_time
 use super::names::NamedCluster;
 use super::site::Site;
 
-/// It sends no pings, whose timeout would also close the connection to a frozen node.
+/// Connects a client through the balancer. Pings are disabled, because a ping timeout would also close the connection
+/// to a frozen node.
 fn client_of(balancer: &TcpProxy) -> Client {
     let builder = Client::builder().endpoint(balancer.address().to_string());
     builder.deadline(HANG_TIMEOUT).ping_interval(Duration::from_secs(3_600)).connect().unwrap()
@@ -76,7 +77,7 @@ async fn a_client_keeps_its_connection_while_no_node_is_ready() {
     commit_something(&client).await;
     drop(other);
     node.until_not_ready("no_leader").await;
-    // two trial connections come and go
+    // Wait until the client has opened and closed two trial connections.
     eventually(|| async {
         client.head(Consistency::Local).await.unwrap();
         (balancer.connections() >= 3 && balancer.open_connections() == [0]).then_some(())

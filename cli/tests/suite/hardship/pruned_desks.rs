@@ -37,7 +37,7 @@ fn seriatim(arguments: &[&str], paths: &[&Path]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-/// Orders transactions until the batch of a settlement is pruned.
+/// Commits unrelated transactions until the settlement's batch is pruned.
 async fn prune(client: &Client, settlement: &Value) {
     let (batch, key) = (settlement["batch"].as_u64().unwrap(), client::Key::from_seed([9; 32]));
     let stranger = client::Account::open(client, key).await.unwrap();
@@ -80,7 +80,7 @@ async fn proposals_proofs_and_backups_of_desks_outlast_history() {
 
     let receipt = call(&bob, "settlements/early/receipt", None).await;
     assert!(receipt["canonical"].is_string(), "{receipt}");
-    // the node no longer knows whom these terms name
+    // The node no longer knows which parties these terms name.
     post(&alice, "settlements", json!({ "action": "withdraw", "reference": "withdrawn", "party": "alice" })).await;
     assert_eq!(call(&bob, "settlements/withdrawn?party=alice", None).await["status"], "withdrawn");
 
@@ -98,7 +98,7 @@ async fn proposals_proofs_and_backups_of_desks_outlast_history() {
     let late = post(&bob, "settlements", swap("accept", "late", ["bob", "alice"])).await;
     assert_eq!(late["status"], "settled");
 
-    // a new journal has none of them, and the ledger remembers how they have ended
+    // A new journal contains none of the proposals, but the ledger retains their final states.
     prune(&node.client(), &late).await;
     drop(bob);
     for file in ["journal.sqlite", "journal.sqlite-wal", "journal.sqlite-shm"] {
@@ -136,7 +136,7 @@ async fn after_a_restore_that_is_pruned_only_a_desk_whose_last_event_was_kept_go
     prune(&node.client(), &json!({ "batch": undone["batch"].as_u64().unwrap() + 5 })).await;
     let mut start = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     start.args(["desk", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc, "--data-dir"]).arg(&late);
-    // the ledger would remember the reference, so no operator's word counts
+    // The ledger would have retained the reference, so `--same-ledger` cannot override the refusal.
     start.arg("--same-ledger");
     let refused = String::from_utf8(start.output().unwrap().stderr).unwrap();
     assert!(refused.contains("does not contain batch"), "{refused}");

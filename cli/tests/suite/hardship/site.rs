@@ -17,7 +17,7 @@ use crate::probes::{http_get, wait_until_ready};
 
 pub(super) struct Site(TempDir);
 
-/// A process that serves HTTP. Dropping it kills it.
+/// A process that serves HTTP, which is killed on drop.
 pub(super) struct Server {
     pub(super) child: ChildProcess,
     pub(super) http: String,
@@ -107,7 +107,8 @@ impl Server {
         })
     }
 
-    /// Waits until a condition shows in the probes, the metrics and the log, while the process stays live.
+    /// Waits until a condition appears in the probes, the metrics and the log, and checks that the liveness probe still
+    /// passes.
     pub(super) async fn until_not_ready(&self, condition: &str) {
         let sample = format!("seriatim_health_condition{{condition=\"{condition}\",effect=\"not_ready\"}} 1");
         eventually(|| async {

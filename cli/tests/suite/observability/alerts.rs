@@ -1,4 +1,4 @@
-//! Generates docs/reference/alerts.md from the alert rules, and compares it with the page in the repository.
+//! Generates docs/reference/alerts.md from the alert rules, and compares the result with the committed file.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ This page is generated from `deploy/observability/alerts.yml` by `SERIATIM_WRITE
 ";
 const SEVERITIES: [(&str, &str); 2] = [("critical", "Critical alerts"), ("warning", "Warnings")];
 
-/// The value of a key that stands on one line, with placeholders for Prometheus's templates.
+/// Returns the value of a single-line key in a rule, with Prometheus templates replaced by placeholders.
 fn field(rule: &str, key: &str) -> Option<String> {
     let value = rule.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "))?;
     Some(value.trim_matches('"').replace("{{ $labels.", "*").replace(" }}", "*"))

@@ -13,11 +13,12 @@ use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
 use crate::probes::wait_until_ready;
 
-/// Ends a test that hangs.
+/// The time after which a hanging test fails.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A running cluster. Dropping it kills the parent process, and the cluster's processes then end by themselves.
+/// A running development cluster. Dropping it kills the parent process, after which the cluster's processes exit by
+/// themselves.
 pub(crate) struct DevCluster {
     child: ChildProcess,
     pub(crate) addresses: Value,
@@ -53,7 +54,7 @@ impl DevCluster {
         list.iter().map(|address| address.as_str().unwrap().to_owned()).collect()
     }
 
-    /// Stops the cluster with Ctrl-C. It verifies every attestation before it ends.
+    /// Stops the cluster with Ctrl-C. `seriatim dev` verifies every attestation before it exits.
     pub(crate) fn stop(self) {
         self.child.signal(Signal::INT);
         assert!(self.child.wait().unwrap().success());

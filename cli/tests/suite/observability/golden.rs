@@ -16,7 +16,7 @@ pub(crate) struct MetricFamily {
     meaning: String,
 }
 
-/// One sample of an exposition.
+/// One sample in a metrics response.
 #[derive(Debug)]
 pub(crate) struct MetricSample {
     pub(crate) name: String,
@@ -121,7 +121,7 @@ All labels have low cardinality, and no label contains data sent by clients:
 This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test list_of_metrics`.
 ";
 
-/// The page docs/reference/metrics.md, generated from these families.
+/// Generates the content of docs/reference/metrics.md from these metric families.
 pub(crate) fn page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
     let mut page = INTRODUCTION.to_owned();
     for (role, families) in roles {
@@ -134,7 +134,7 @@ pub(crate) fn page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
     page
 }
 
-/// The page as it is in the repository.
+/// Returns the committed content of docs/reference/metrics.md.
 pub(crate) fn committed_page() -> String {
     fs::read_to_string(page_path()).unwrap_or_default()
 }
@@ -146,7 +146,7 @@ pub(crate) fn write_page(path: &str, page: &str) {
     }
 }
 
-/// The labels of every sample that the page documents, by the sample's name.
+/// Returns the labels of every sample that docs/reference/metrics.md documents, by sample name.
 pub(crate) fn documented() -> BTreeMap<String, BTreeSet<String>> {
     let mut documented: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let page = committed_page();

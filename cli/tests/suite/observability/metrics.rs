@@ -34,7 +34,7 @@ impl ClusterScrapes {
         }
     }
 
-    /// The events that have not occurred yet, of all that the metrics count.
+    /// Lists the expected events that the metrics have not counted yet.
     fn missing(&self) -> Vec<String> {
         let mut missing = Vec::new();
         let mut expect = |what: String, happened: bool| {

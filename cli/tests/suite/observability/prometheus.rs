@@ -14,7 +14,8 @@ use super::cluster::{DevCluster, ask};
 use super::golden::root;
 use super::queries::{Query, dashboards, for_one_cluster, queries, rules, selectors};
 
-/// How long until every query has a value: rates need two scrapes, and a prover must have judged batches.
+/// How long to wait for every query to have a value. Rates need two scrapes, and a prover must have checked some
+/// batches.
 const TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -30,7 +31,7 @@ struct Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        // the process may have ended already
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -113,7 +114,8 @@ fn listening(log: &mut impl BufRead) -> String {
     }
 }
 
-/// Whether a query may have no result. It shows only rejections that occurred, and there may be none.
+/// Whether a query is allowed to return no result. Such queries show only rejections that occurred, and there may be
+/// none.
 fn may_be_empty((_, query): &Query) -> bool {
     query.ends_with(" > 0")
 }
@@ -129,7 +131,7 @@ fn required_queries() -> Vec<Query> {
     panels.chain(watched).map(|(place, query)| (place, for_one_cluster(&query, CLUSTER))).collect()
 }
 
-/// The queries without a result so far. A query that fails ends the test.
+/// Returns the queries that have no result yet. Panics if a query fails.
 fn missing(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> {
     let is_missing = |(place, query): &&Query| {
         let values = prometheus.values(query).unwrap_or_else(|fault| panic!("{place}: {query}: {fault}"));
@@ -138,7 +140,7 @@ fn missing(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> {
     all.iter().filter(is_missing).cloned().collect()
 }
 
-/// Checks that every alert was evaluated without an error, and that none fires that notifies someone.
+/// Checks that every alert was evaluated without an error, and that no critical alert is firing.
 fn assert_alerts_quiet(prometheus: &Prometheus) {
     let loaded = prometheus.rules();
     let names: BTreeSet<&str> = loaded.keys().map(String::as_str).collect();
@@ -151,7 +153,7 @@ fn assert_alerts_quiet(prometheus: &Prometheus) {
     }
 }
 
-/// Polls until nothing is missing any more.
+/// Polls until `pending` returns an empty list.
 fn wait_until_empty<T: std::fmt::Debug>(mut left: impl FnMut() -> Vec<T>) {
     let started = Instant::now();
     loop {

@@ -17,13 +17,13 @@ const BUILT_IN_METRICS: [&str; 1] = ["up"];
 
 type LabelsByMetric = BTreeMap<String, BTreeSet<String>>;
 
-/// The place of a query, and its text.
+/// A query's location (a panel or an alert rule) and its PromQL text.
 pub(crate) type Query = (String, String);
 
-/// Collects the labels and the faults of a part of a query.
+/// Collects the labels of a PromQL expression, and any uses of unknown metrics or labels.
 struct QueryVisitor<'a> {
     documented: &'a LabelsByMetric,
-    /// The labels that all metrics in this part have.
+    /// The union of the labels of the metrics in the expression.
     labels: BTreeSet<String>,
     faults: Vec<String>,
 }
@@ -53,7 +53,7 @@ impl<'a> QueryVisitor<'a> {
         }
     }
 
-    /// Checks that the labels for grouping or joining exist on the metrics of the part.
+    /// Checks that the labels used for grouping or joining exist on the expression's metrics.
     fn grouping(&mut self, part: &Expr, labels: &Labels) {
         let inner = Self::of(self.documented, part);
         let unknown = labels.labels.iter().filter(|label| !inner.labels.contains(*label));
@@ -86,7 +86,7 @@ impl ExprVisitor for QueryVisitor<'_> {
     }
 }
 
-/// The faults of a query.
+/// Returns a query's syntax errors and its uses of undocumented metrics or labels.
 fn faults(documented: &LabelsByMetric, query: &str) -> Vec<String> {
     match parser::parse(&for_one_cluster(query, "c")) {
         Ok(parsed) => QueryVisitor::of(documented, &parsed).faults,
@@ -134,7 +134,7 @@ pub(crate) fn dashboards() -> Vec<(String, Value)> {
     dashboards
 }
 
-/// The queries of a dashboard's panels, with their places.
+/// Returns the queries of a dashboard's panels, with their locations.
 pub(crate) fn queries(name: &str, dashboard: &Value) -> Vec<Query> {
     let mut queries = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {

@@ -109,7 +109,8 @@ fn count(trace: &Trace, (name, parent, service): (&str, &str, &str)) -> usize {
     trace.named(name).iter().filter(is_part).count()
 }
 
-/// The missing spans: there are two transactions, each with every stage, and each validated by two validators.
+/// Lists the spans that have not arrived yet. The trace must have two transactions, each with every stage and each
+/// validated by two validators.
 fn missing(trace: &Trace) -> Vec<String> {
     let expected = |name: &str| if ["validate", "check"].contains(&name) { 4 } else { 2 };
     let stages = STAGES.into_iter().filter(|stage| count(trace, *stage) < expected(stage.0));
@@ -185,7 +186,7 @@ fn metrics(address: &str) -> Scrape {
 
 #[test]
 fn a_collector_that_never_answers_delays_no_settlement() {
-    // accepts connections, as far as the operating system does, and never answers
+    // The operating system accepts connections for this listener, but nothing ever responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     let environment = [

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::clients::{eventually, in_time};
 use super::stage::{LEDGER, Running, Stage, errors, http_get};
 
-/// The machine of the prover.
+/// The letter of the host on which the prover runs.
 pub(crate) const PROVER: char = 'f';
 
 pub(crate) fn new_stage(page: &'static str) -> Stage {
@@ -26,7 +26,7 @@ pub(crate) fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Runs a command in the stage's directory, with node a as the default endpoint.
+/// Runs a command in the runner's directory, with node a as the default endpoint.
 async fn run(stage: &Stage, line: &str) -> Output {
     let mut command = stage.command(words(line));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
@@ -92,7 +92,8 @@ pub(crate) fn refuted() -> Verdict {
     Verdict::Refuted(Box::new(Counterexample::new(Invariant::Conservation, "a sum overflows")))
 }
 
-/// Signs a verdict on a valid batch as a faulty prover would, after proofs of any batches since the key's last attestation.
+/// Signs a verdict on a valid batch as a faulty prover would. Any batches since the key's last attestation are first
+/// attested as proved.
 pub(crate) async fn attest(client: &Client, key_file: &str, batch: u64, verdict: Verdict) {
     attest_from(client, Replay::genesis(ClusterId::of_name(LEDGER), 0, 1), key_file, batch, verdict).await;
 }

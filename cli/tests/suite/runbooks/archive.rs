@@ -1,4 +1,4 @@
-//! Tests the runbook of the archive: the record survives pruning, a backup outage, the loss of every disk and a restore.
+//! Tests the archive runbook. The history must survive pruning, a backup outage, the loss of every disk and a restore.
 
 use std::fs;
 use std::time::Duration;
@@ -94,7 +94,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     stage.all_ran();
 }
 
-/// Restores the ledger up to the batch `kept`, although the archive goes on to `last`.
+/// Restores the ledger up to `restored_batch`, although the archive continues up to `last`, and audits the result.
 async fn restore_and_audit(stage: &mut Stage, kept: u64, last: u64) {
     let (address, data) = (stage.grpc('d'), stage.hosts[&'d'].data.display());
     let target = format!("--until {kept} --cluster venue --id 4 --advertise {address} --data-dir {data}");
@@ -104,7 +104,7 @@ async fn restore_and_audit(stage: &mut Stage, kept: u64, last: u64) {
         stage.attempt('d', "backups find backups/venue --key-file backup.key --reference UNDONE --proof undone").await;
     assert!(errors(&undone).contains("DISCARDED"), "{}", errors(&undone));
 
-    // a process of another cluster changes nothing, and a failed copy is an error
+    // A backup process of another cluster does not change the repository, and a failure to copy an archive is an error.
     assert!(
         !stage
             .attempt('d', "backups run backups/venue --key-file backup.key --once --keep-log 1s")

@@ -1,4 +1,4 @@
-//! Tests the runbook of backups.
+//! Tests the backup and restore runbook.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,7 +19,7 @@ const SECTIONS: &[&str] = &["Take a backup", "Restore"];
 /// Number of outputs of each transaction that fills the ledger.
 const OUTPUTS_PER_ISSUE: usize = 400;
 
-/// The name of the fault that `--json` prints.
+/// Runs a command that must fail, and returns the fault name from its JSON output.
 async fn fault(arguments: &[&str]) -> String {
     let refused = run(arguments).await;
     assert_eq!(refused.status.code(), Some(1), "{arguments:?}");
@@ -86,7 +86,7 @@ async fn interrupt_backup(stage: &mut Stage, serving: Running) {
     fs::remove_dir_all(&place).unwrap();
 }
 
-/// Follows the page from the backup to three nodes and a validator.
+/// Follows the runbook to restore the backup onto three nodes and a validator.
 async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
     let place = stage.path("backups/monday").display().to_string();
     let data = stage.hosts[&'d'].data.display().to_string();
@@ -136,7 +136,7 @@ async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
 async fn the_commands_of_the_page_bring_a_ledger_back() {
     let mut stage = Stage::new(PAGE);
     let mut old: Vec<Running> = stage.start_cluster(&[]).await.into();
-    // the page never takes a backup from node a, so a must be the leader here
+    // The runbook never takes a backup from node a, so node a must be the leader here.
     let leader = "abc".find(stage.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
     letters.swap(0, leader);
@@ -170,7 +170,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     assert!(shown.contains("follower"), "{shown}");
     let killed = old.remove(1);
     interrupt_backup(&mut stage, killed).await;
-    // as the page advises, the next backup is taken from the other follower
+    // As the runbook advises, the next backup is taken from the other follower.
     let (b, c) = (stage.hosts[&'b'].clone(), stage.hosts[&'c'].clone());
     stage.hosts.extend([('b', c), ('c', b)]);
     load.wait_for_progress().await;
@@ -197,7 +197,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     let mut new = restore(&mut stage, &head).await;
 
     let client = stage.client("def");
-    // checked before anything new is committed
+    // Check the restored state before anything new is committed.
     let expected: usize = kept.iter().map(|(transaction, _)| outputs_of(transaction, &large)).sum();
     let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
     assert_eq!(balance, (i128::try_from(expected).unwrap(), expected));

@@ -1,4 +1,4 @@
-//! Tests the runbook of continuous backups, with a folder and with an S3 server.
+//! Tests the runbook's continuous backups, with a local directory and with an S3 server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ async fn commit_some(client: &Client, outcomes: &mut Acknowledged) -> Head {
     client.position(Consistency::Linearizable).await.unwrap()
 }
 
-/// What a command prints with `--json`. It has to fail exactly if that names a fault.
+/// Runs a command with `--json` and returns its output. The command must fail if and only if the output names a fault.
 async fn json(stage: &Stage, line: &str) -> Value {
     let command = stage.command(line.split(' ').chain(["--json"]).map(str::to_owned).collect());
     let output = in_time(tokio::process::Command::from(command).kill_on_drop(true).output()).await.unwrap();
@@ -72,7 +72,7 @@ async fn start_restored(stage: &Stage) -> Running {
     node
 }
 
-/// Follows the page with a repository at this location, whose objects end up in `backups/venue`.
+/// Follows the runbook with a repository at `location`, whose objects are stored in `backups/venue`.
 async fn follow_the_page(mut stage: Stage, location: &str) {
     let key_file = stage.path("backup.key").display().to_string();
     stage.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
@@ -86,7 +86,7 @@ async fn follow_the_page(mut stage: Stage, location: &str) {
     let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", stage.grpc('a'));
     assert_eq!(json(&stage, &second).await["fault"], "SecondWriter");
 
-    // the process is killed, and so is the node that it asks first
+    // Kill the backup process, and the first node in its endpoint list.
     drop((running, nodes.remove(1)));
     let moment = commit_some(&client, &mut kept).await;
     let running = stage.start('v', RUN).await;
@@ -207,7 +207,7 @@ async fn snapshots_share_files_expire_and_show_their_damage() {
         assert_eq!(verify(outside).await["fault"], "NotCovered");
     }
 
-    // files that were cut off are copied again
+    // Truncated files are copied again.
     objects(&folder.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
     assert_eq!(verify(third).await["fault"], "ObjectDamaged");
     let ((fourth, _), _) = (back_up("1day").await, back_up("1day").await);
@@ -215,7 +215,7 @@ async fn snapshots_share_files_expire_and_show_their_damage() {
     assert_eq!(verify(fourth + 1).await["fault"], "ObjectDamaged");
     assert_eq!(verify(fourth).await["valid"], true);
 
-    // damage stops no backup, and an older snapshot leads to the same ledger as a newer one
+    // A corrupt snapshot does not stop later backups, and an older snapshot restores the same ledger as a newer one.
     fs::write(&objects(&folder.join("snapshots"))[0], []).unwrap();
     let ((sixth, _), (seventh, _)) = (back_up("1day").await, back_up("1day").await);
     let verified = json(&stage, &format!("verify backup {} --snapshot {sixth}", folder.display())).await;
@@ -282,7 +282,7 @@ async fn a_successor_among_the_endpoints_is_skipped_and_unfinished_uploads_are_r
     assert!(notes.exists() && !unfinished.iter().any(|file| file.exists()));
     assert_eq!(json(&stage, &format!("backups run {place} --once --endpoint {new}")).await["fault"], "Forked");
 
-    // a reader that cannot pin still reads
+    // A reader that cannot write its pin can still read the repository.
     fs::remove_dir(folder.join("readers")).unwrap();
     fs::write(folder.join("readers"), []).unwrap();
     assert_eq!(json(&stage, &format!("verify backup {place}")).await["head"]["hash"], head.hash().to_string());

@@ -1,4 +1,4 @@
-//! docs/runbooks/corruption.md, with flipped bits in the files of real nodes.
+//! Tests docs/runbooks/corruption.md by flipping bits in the files of real nodes.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

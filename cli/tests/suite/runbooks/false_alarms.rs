@@ -145,7 +145,7 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     check_recovered_ledger(&stage, &keys, &old, batch).await;
 }
 
-/// `keys` are flags that trust only the new prover.
+/// Checks audits and backups of the ledger after recovery. `keys` holds flags that trust only the new prover.
 async fn check_recovered_ledger(stage: &Stage, keys: &str, old: &str, batch: u64) {
     for flags in [
         format!("--to {batch} --save-replay late.copy"),
@@ -218,7 +218,7 @@ async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
     for (round, names_predecessor) in [true, false].into_iter().enumerate() {
         let batch = commit_something(&client).await;
         attest(&client, &current.0, batch, refuted()).await;
-        // as `--succeeds` did in 0.3.0
+        // Skip the refuted batch, as `--succeeds` did in release 0.3.0.
         let skipping = add_prover(&stage, &format!("skipping-{round}.key")).await;
         attest(&client, &skipping.0, batch + 1, Verdict::Proved).await;
         passes(&stage, &format!("admin remove-prover {}", current.1)).await;
@@ -252,7 +252,7 @@ async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledg
     commit_something(&client).await;
     let batch = commit_something(&client).await;
     attest_from(&client, replay, &old.0, batch, Verdict::Inconclusive("timeout".to_owned())).await;
-    // each restart writes a checkpoint, and only the newest two are normally kept
+    // Each restart writes a checkpoint, and normally only the newest two are retained.
     for _ in 0..4 {
         commit_something(&client).await;
         catch_up(&stage, PROVER, &old, "").await;

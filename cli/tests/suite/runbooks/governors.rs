@@ -1,4 +1,4 @@
-//! Tests the runbook of governors, and what its commands refuse.
+//! Tests the governors runbook, including the inputs that its commands refuse.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
 const FILES: [&str; 9] =
     ["ann.key", "bob.key", "cat.key", "dan.key", "appoint.txt", "history.txt", "void.txt", "replace.txt", "rotate.txt"];
 
-/// Runs `seriatim admin` at node a. Words that end in `.txt` or `.key` are files of the stage.
+/// Runs `seriatim admin` against node a. Arguments that end in `.txt` or `.key` name files in the runner's directory.
 async fn admin(stage: &Stage, line: &str) -> Output {
     let is_file = |word: &str| word.ends_with(".txt") || word.ends_with(".key");
     let word = |word: &str| if is_file(word) { stage.path(word).display().to_string() } else { word.to_owned() };
@@ -52,7 +52,7 @@ fn get(stage: &Stage, path: &str) -> Value {
     serde_json::from_slice(&http_get(&stage.hosts[&'a'].http, path).unwrap()).unwrap()
 }
 
-/// Submits a file over HTTP, and returns the whole answer.
+/// Submits a change file over HTTP, and returns the whole response.
 async fn post(stage: &Stage, file: &str) -> String {
     let body =
         json!({ "change": shown(stage, &format!("show-change {file}")).await["change"]["canonical"] }).to_string();
@@ -131,7 +131,7 @@ async fn appoint(stage: &mut Stage, validator_key: &str) {
     refused(stage, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
     assert!(fs::read(stage.path("ann.key")).unwrap() == key && !stage.path("early.txt").exists());
 
-    // every step twice
+    // Run every step twice, to check that it is idempotent.
     for line in [
         "seriatim admin appoint-governors ANN-KEY,BOB-KEY,CAT-KEY --required 2 --prepare appoint.txt --endpoint a:7400",
         "seriatim admin require-certificates 2 --prepare appoint.txt --endpoint a:7400",
@@ -167,7 +167,7 @@ async fn appoint(stage: &mut Stage, validator_key: &str) {
 }
 
 async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
-    // as deployments do at every start
+    // Repeat commands that change nothing, as deployments do at every start.
     assert_eq!(done(stage, &format!("add-validator {validator_key}")).await, "nothing to change\n");
     done(stage, &format!("join 3 {}", stage.grpc('c'))).await;
     for (line, why) in [

@@ -29,7 +29,7 @@ enum Step {
     RestoreAndReapply,
     RestoreAndDiscard,
     RestoreWithoutPartyFile,
-    /// The copy may record a rotation as unfinished that was later revoked.
+    /// Restores with an old copy of the party file, which may record a later-revoked rotation as unfinished.
     RestoreWithOldPartyFile,
 }
 

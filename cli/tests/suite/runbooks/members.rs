@@ -1,4 +1,4 @@
-//! Tests the runbook of members: nodes are killed while the cluster forms, grows, shrinks and recovers.
+//! Tests the membership runbook. Nodes are killed while the cluster forms, grows, shrinks and recovers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
 /// A small log is purged early, so that new nodes need a snapshot.
 const SHORT_LOG: [&str; 2] = ["--log-bytes-max", "500000"];
 
-/// The health that a node reports; empty if it does not answer.
+/// Returns the health that a node reports, or an empty string if the node does not respond.
 async fn health(stage: &Stage, letter: char) -> String {
     let printed = run(&["health", "ready", "--http", &stage.hosts[&letter].http]).await;
     String::from_utf8(printed.stdout).unwrap()
@@ -79,7 +79,7 @@ async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
         "{printed}"
     );
     assert_eq!(nodes.remove(&'e').unwrap().ended().await, Some(0));
-    // used numbers are refused: that of a removed node, and that of a node whose disk was lost
+    // Used node ids are refused, both the id of a removed node and the id of a node whose disk was lost.
     for number in ["5", "2"] {
         let refused = run(&["admin", "add-learner", number, "f:7400", "--endpoint", stage.grpc('a')]).await;
         assert!(errors(&refused).contains("choose an id that was never used"), "{}", errors(&refused));
@@ -92,9 +92,9 @@ async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
     stage.all_ran();
 }
 
-/// Removes node 2's disk and replaces the node as the page says. Returns the path of the old disk.
+/// Removes node 2's disk and replaces the node as the runbook describes. Returns the path of the old disk.
 async fn lose_a_disk(stage: &mut Stage, nodes: &mut BTreeMap<char, Running>, load: &BackgroundLoad) -> String {
-    // killed under load
+    // Kill the node under load.
     drop(nodes.remove(&'b'));
     let lost = stage.path("lost");
     fs::rename(&stage.hosts[&'b'].data, &lost).unwrap();
@@ -131,7 +131,7 @@ async fn start_on_old_disk(stage: &Stage, lost: &str, load: &BackgroundLoad) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     let stage = Stage::new(PAGE);
-    // all nodes are killed twice: once when the first has begun to write, and once when it takes part
+    // All nodes are killed twice: when the first node has begun to write its log, and when it has finished starting.
     let start = || (1..=3).map(|number| stage.spawn_first(number, &[])).collect::<Vec<Running>>();
     let nodes = start();
     let log = stage.hosts[&'a'].data.join("log");
@@ -143,7 +143,7 @@ async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     eventually(started).await;
     drop(nodes);
     let nodes = stage.start_cluster(&[]).await;
-    // as the page says for an interrupted first start
+    // The runbook prescribes this step after an interrupted first start.
     super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
     for letter in "abc".chars() {
         eventually(|| async { stage.own_status(letter).await["incarnation"].as_str().map(drop) }).await;
@@ -203,7 +203,7 @@ impl Joining {
         in_time(read).await.unwrap()
     }
 
-    /// Waits until the command ends, and reads the rest of its output.
+    /// Waits until the command exits, and reads the rest of its output.
     async fn ended(self) -> Output {
         let Self { mut process, stderr } = self;
         let ended = spawn_blocking(move || {
@@ -339,7 +339,7 @@ async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
     let number = nodes[leaves].0.to_string();
     let before = last_log_index(&stage, leader).await;
 
-    // with two of four voters nothing can be committed, so the command cannot end
+    // With only two of four voters, nothing can commit, so the command cannot finish.
     stay.iter().for_each(|letter| nodes[letter].1.pause());
     let everywhere = "abcd".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
     let (at_the_leader, removed) = (stage.grpc(leader).to_owned(), number.clone());

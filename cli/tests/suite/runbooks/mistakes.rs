@@ -1,5 +1,5 @@
-//! What operators do against the runbooks, with real processes: nothing acknowledged is lost, and a process that is no member says
-//! why it ends.
+//! Tests operator mistakes that the runbooks warn against, with real processes. No acknowledged transaction may be
+//! lost, and a process that is not a member must report why it exits.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use super::clients::{asset, commit_something, eventually, issue, key};
 use super::load::{assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
 use super::stage::{Running, Stage, errors, http_get, run};
 
-/// Three nodes on the machines a, b and c, led by a, with a transaction.
+/// Starts three nodes on hosts a, b and c, makes node a the leader, and commits a transaction.
 async fn three_nodes(stage: Stage) -> (Stage, [Running; 3]) {
     let nodes = stage.start_cluster(&[]).await;
     make_leader(&stage, "1").await;
@@ -47,7 +47,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").args(["-a", "--sparse=always"]).args([from, to]).status().unwrap().success());
 }
 
-/// Waits until a process ends by itself. Returns its exit code, if its log has this text.
+/// Waits until a process exits by itself, asserts that its log contains `expected`, and returns its exit code.
 async fn exit_code(stage: &Stage, name: &str, process: Running, expected: &str) -> Option<i32> {
     let code = process.ended().await;
     let log = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
@@ -101,7 +101,7 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majorit
     eventually(|| async { admin(&stage, 'a', &["remove", "2"]).await.ok() }).await;
     commit_something(&stage.client("a")).await;
     drop((one, three));
-    // an empty node has the address and even the number of node 3
+    // An empty node has the address and even the node id of node 3.
     let empty = spawn(&stage, "empty", ('c', data(&stage, 'd')), "--cluster venue --id 3");
     let two = spawn(&stage, "two", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     wait_for_refusal(&stage, 'c', "other_key").await;
@@ -114,7 +114,7 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majorit
     assert_eq!(exit_code(&stage, "two", two, "node 2 was removed from the cluster").await, Some(0));
     let again = spawn(&stage, "again", ('b', data(&stage, 'b')), "--cluster venue --id 2");
     assert_eq!(exit_code(&stage, "again", again, "seriatim admin undo-removal").await, Some(1));
-    // its own ledger does not know of the removal, but the members still do
+    // The node's own ledger has no record of the removal, but the members still do.
     assert!(undo_removal(&stage, data(&stage, 'b')).await.unwrap().contains("no longer considers itself removed"));
     assert!(undo_removal(&stage, data(&stage, 'b')).await.unwrap().contains("nothing to undo"));
     let undone = spawn(&stage, "undone", ('b', data(&stage, 'b')), "--cluster venue --id 2");
@@ -206,7 +206,7 @@ async fn a_node_whose_log_is_an_empty_folder_does_not_start() {
     assert_eq!(exit_code(&stage, "lone", lone(), "its volume is not mounted").await, Some(1));
 }
 
-/// The copy is a snapshot of a running machine, so it has all of its member's starts.
+/// The disk copy is a snapshot of a running machine, so it records every start of that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
     let (stage, [one, two, three]) = three_nodes(Stage::new("")).await;
@@ -232,7 +232,8 @@ async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
         .await;
 }
 
-/// The power fails right after a commit, before any registry has recorded it. Only the leader's longer log has it.
+/// The power fails right after a commit, before any registry has recorded the commit. Only the leader's longer log
+/// contains it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_all_start_together_an_old_copy_does_not_outvote_the_member_with_the_commit() {
     let (mut stage, [one, two, three]) = three_nodes(Stage::new("")).await;
@@ -251,14 +252,14 @@ async fn when_all_start_together_an_old_copy_does_not_outvote_the_member_with_th
     let _three = stage.spawn_first(3, &[]);
     stage.own_status('b').await;
     stage.own_status('c').await;
-    // long enough for the two to elect each other, if they did not wait
+    // Wait long enough that the two nodes would elect a leader if they did not delay their first election.
     tokio::time::sleep(Duration::from_millis(5_200)).await;
     let _one = stage.spawn_first(1, &[]);
     stage.ready('c').await;
     assert_outcomes_unchanged(&stage.client("c"), &vec![last]).await;
 }
 
-/// The evidence is the last entry of the witness's log.
+/// The evidence of the rollback is the last entry in the restarted member's log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_detects_an_old_copy_before_any_election() {
     let (stage, [one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
@@ -272,7 +273,7 @@ async fn a_restarted_member_detects_an_old_copy_before_any_election() {
     commit_something(&stage.client("a")).await;
     drop((one, two));
     let _three = stage.spawn_first(3, &[]);
-    // it shows 0 until it has read its vote
+    // The node reports term 0 until it has read its stored vote.
     let term =
         eventually(|| async { Some(stage.own_status('c').await["term"].clone()).filter(|term| *term != 0) }).await;
     let old = spawn(&stage, "old", ('b', &copied), "--cluster venue --id 2");
@@ -352,7 +353,7 @@ async fn a_leader_stops_on_request_while_a_change_of_members_cannot_commit() {
     let arguments = ["admin", "add-learner", "4", stage.grpc('d'), "--endpoint", stage.grpc('a')];
     let _adding = stage.spawn("adding", arguments.map(str::to_owned).to_vec());
     let has_started = || async { (stage.own_status('a').await["last_log_index"].as_u64() > before).then_some(()) };
-    // a leader that has noticed the silence begins no change
+    // A leader that has already noticed its unresponsive followers does not start the change.
     drop(tokio::time::timeout(Duration::from_secs(2), eventually(has_started)).await);
     one.stop().await;
 }

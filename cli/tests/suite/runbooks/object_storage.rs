@@ -19,7 +19,8 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/object-storage.md");
 
 type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
-/// Uploads need a checksum in the bucket `bucket`, as with Object Lock, and must have none in any other. Nothing can be deleted.
+/// Handles a request to the mock S3 server. Uploads to the bucket `bucket` need a checksum, as with Object Lock, and
+/// uploads to other buckets must not have one. Deletions are refused.
 async fn respond(
     State(objects): State<Objects>,
     Query(query): Query<BTreeMap<String, String>>,

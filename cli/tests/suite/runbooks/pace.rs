@@ -1,15 +1,17 @@
-//! Slows a background load down while its test only waits, so that it leaves the CPU to other tests.
+//! Throttles a background load while its test is only waiting, which leaves CPU time for other tests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// The requests that are sent at full speed after the test has seen progress. Its next fault or command meets these.
+/// The number of requests sent at full speed after the test has seen progress, so that the test's next fault or command
+/// happens under load.
 const BURST_REQUESTS: u32 = 20;
-/// Pause before each later request. It is well below an election timeout, so every outage still meets a request.
+/// The pause before each request after a burst. The pause is well below an election timeout, so a request still arrives
+/// during every outage.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// The number of requests that may still be sent without a pause. Clones share it.
+/// A throttle that holds the number of requests that may still be sent without a pause. Clones share the count.
 #[derive(Clone, Default)]
 pub(crate) struct Pace(Arc<AtomicU32>);
 
@@ -21,7 +23,7 @@ impl Pace {
         }
     }
 
-    /// Runs the load at full speed until `count` has grown by more than `more`, and for one burst after that.
+    /// Runs the load at full speed until `count` has grown by more than `increase`, and for one burst after that.
     pub(crate) async fn wait_for_progress(&self, more: usize, count: impl Fn() -> usize) {
         let before = count();
         self.0.store(u32::MAX, Ordering::Relaxed);

@@ -8,7 +8,7 @@ use super::stage::{commands_of, sections_of};
 const HERE: &str = "tests/suite/runbooks";
 const PAGES: &str = "../docs/runbooks";
 
-/// The files in a folder with this extension, and their content.
+/// Returns the path and content of each file in a directory that has the given extension.
 fn files(folder: &str, ending: &str) -> Vec<(PathBuf, String)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
@@ -20,7 +20,7 @@ fn name(path: &Path) -> &str {
     path.file_name().unwrap().to_str().unwrap()
 }
 
-/// Whether a test includes a page, and requires that every command of this section ran.
+/// Whether a test file includes a runbook and asserts that every command of the given section ran.
 fn runs_section(source: &str, page: &str, title: &str) -> bool {
     let has_line = |wanted: &str| source.lines().any(|line| line == wanted);
     let mut lists = source.split("\nconst ").filter_map(|constant| constant.split(';').next()?.split_once(':'));
@@ -35,7 +35,7 @@ fn runs_section(source: &str, page: &str, title: &str) -> bool {
 fn every_section_has_a_test_that_runs_all_of_its_commands() {
     let (pages, mut sources) = (files(PAGES, "md"), files(HERE, "rs"));
     let parts = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(HERE).with_extension("rs")).unwrap();
-    // a file that is no module is never run
+    // A file that is not declared as a module is never run.
     sources.retain(|(path, _)| parts.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", ""))));
     for (path, page) in &pages {
         assert!(!commands_of(page).is_empty(), "{} has no commands", name(path));

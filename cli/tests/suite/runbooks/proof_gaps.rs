@@ -1,4 +1,4 @@
-//! Tests the runbook of proof gaps, with batches that are pruned before anybody has proved them.
+//! Tests the proof gaps runbook, with batches that are pruned before any prover has proved them.
 
 use serde_json::json;
 

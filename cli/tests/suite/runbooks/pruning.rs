@@ -1,4 +1,4 @@
-//! Tests the runbook of pruning: history is pruned under load, while one node after another is killed.
+//! Tests the pruning runbook. History is pruned under load while the nodes are killed one after another.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,12 +23,13 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
 const SECTIONS: &[&str] =
     &["Set the retention period", "References", "Effects on clients", "Audits and provers", "Backups"];
 const WAITING_SECTIONS: &[&str] = &["Pruning waits for provers"];
-/// Used in place of the page's 30 days.
+/// The history retention period, used instead of the runbook's 30 days.
 const KEPT: &str = "20s";
-/// The validity of transactions: shorter than history is kept, and longer than an election takes.
+/// The validity period of transactions, which is shorter than the history retention period and longer than an election.
 const VALIDITY: Duration = Duration::from_secs(15);
 
-/// Submits one transaction after another. One that expires while a node is down has no effect, and is not sent again.
+/// A load that submits one transaction after another. A transaction that expires while a node is down has no effect,
+/// and is not resubmitted.
 struct IssueLoad {
     reported: Arc<Mutex<IssueResults>>,
     pace: Pace,
@@ -112,7 +113,8 @@ async fn decision(stage: &Stage, letter: char, transaction: &SignedTransaction) 
     SubmissionResult::try_from(&answered.results[0]).unwrap().answers.unwrap().remove(0).decision
 }
 
-/// Kills each node while its history is being pruned, the leader first. When it returns, the ledger has pruned more.
+/// Kills and restarts each node while its history is being pruned, the leader first. The other nodes prune further
+/// while the node is down.
 async fn kill_each_during_pruning(stage: &Stage, issuing: &IssueLoad, nodes: &mut BTreeMap<char, Running>) {
     let leader = stage.wait_for_leader(FIRST).await;
     let others = FIRST.chars().filter(|letter| *letter != leader);
@@ -149,7 +151,7 @@ async fn check_pruned_reads_are_refused(stage: &mut Stage) {
     assert!(explained.starts_with("308 PositionUnavailable"), "{explained}");
 }
 
-/// A verification needs a copy of a prover's replay, because the first batches are missing.
+/// Verifies the ledger from a prover checkpoint, which is required because the first batches are pruned.
 async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key: &str) {
     let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", stage.grpc('a'), "--node-key", node_keys];
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
@@ -157,7 +159,7 @@ async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key:
     assert!(why.contains("has pruned its first batches") && why.contains("--replay-copy FILE"), "{why}");
     let trust = stage.path("trust.toml").display().to_string();
     stage.replacements.push(("trust.toml", trust.clone()));
-    // a copy is usable only until the ledger prunes the batches after it
+    // A checkpoint is usable only until the ledger prunes the batches after it.
     in_time(async {
         loop {
             stage.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
@@ -318,7 +320,7 @@ async fn a_prover_writes_a_checkpoint_as_soon_as_a_shorter_period_endangers_its_
     run_ok(&["admin", "keep-history", "1day", "--endpoint", stage.grpc('a')]).await;
     let before = attest_all().await;
 
-    // The checkpoint ages by more than a third of the next period, but by no batch.
+    // Let the checkpoint age by more than a third of the next retention period, without any new batch.
     tokio::time::sleep(Duration::from_secs(4)).await;
     run_ok(&["admin", "keep-history", "10s", "--endpoint", stage.grpc('a')]).await;
     let after = attest_all().await;

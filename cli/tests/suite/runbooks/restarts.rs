@@ -1,4 +1,4 @@
-//! Tests the runbook of restarts: clients settle all the time, and no settlement may fail.
+//! Tests the runbook's rolling restarts. Clients settle throughout, and no settlement may fail.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::stage::{Running, Stage, errors, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
 const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
-/// Votes can split, but rarely this often in a row.
+/// The maximum number of elections allowed after one crash. Votes can split, but rarely this often in a row.
 const ELECTIONS_AFTER_CRASH_MAX: u64 = 5;
 
 async fn highest_term(stage: &Stage) -> u64 {
@@ -114,7 +114,8 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     let settling = Settling::start(&client).await;
     settling.wait_for_progress().await;
 
-    // The successor is paused, so the command cannot end. A leader that is transferring leadership orders nothing more.
+    // The successor is paused, so the command cannot finish. A leader that is transferring leadership sequences no more
+    // transactions.
     nodes.pause('b');
     let arguments = stage.arguments('d', LINE);
     let transfer_task = tokio::spawn(seriatim(arguments));

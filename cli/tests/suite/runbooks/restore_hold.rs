@@ -13,7 +13,7 @@ const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md
 const SECTIONS: &[&str] = &["Restore hold"];
 const BACK_UP: &str = "backups run backups/venue --once --key-file backup.key";
 
-/// Runs a command in the stage's directory, against the node on this host.
+/// Runs a command in the runner's directory, against the node on this host.
 pub(super) async fn attempt(stage: &Stage, host: char, line: &str) -> Output {
     let mut command = tokio::process::Command::from(stage.command(line.split(' ').map(str::to_owned).collect()));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc(host)).kill_on_drop(true);
@@ -67,7 +67,7 @@ async fn back_up(stage: &Stage) -> Value {
     json(stage, 'a', BACK_UP).await["batch"].clone()
 }
 
-/// The repository has Alice's rotation, only Bob's party file has his, and Carol has to rotate again.
+/// Alice's rotation is recorded in the repository, Bob's only in his party file, and Carol has to rotate again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
     let mut stage = Stage::new(PAGE);

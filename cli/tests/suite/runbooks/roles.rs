@@ -1,4 +1,4 @@
-//! Validators and provers beside a page's first three nodes, and their keys.
+//! Starts validators and provers alongside a runbook's first three nodes, and creates their keys.
 
 use serde_json::Value;
 

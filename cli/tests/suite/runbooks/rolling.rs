@@ -1,11 +1,11 @@
-//! Stops and starts the first three nodes one after another, with a page's commands.
+//! Stops and starts the first three nodes one after another, using a runbook's commands.
 
 use std::collections::BTreeMap;
 use std::fs;
 
 use super::stage::{Running, Stage};
 
-/// The command that starts node 1. Those of the other nodes differ only in numbers and directories.
+/// The command that starts node 1. The other nodes' commands differ only in node ids, addresses and directories.
 const START_A: &str = "seriatim node --initialize --cluster venue --id 1 --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
                     /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480";
 const STATUS: &str = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
@@ -30,13 +30,14 @@ impl Rolling {
         self.0.insert(letter, started);
     }
 
-    /// Waits until all nodes are ready, as the page demands, then stops one gracefully.
+    /// Waits until all nodes are ready, as the runbook requires, then stops one node gracefully.
     pub(crate) async fn stop(&mut self, stage: &mut Stage, letter: char) {
         stage.retry_until(STATUS, |shown| shown.lines().filter(|line| line.contains("ready")).count() == 3).await;
         self.0.remove(&letter).unwrap().stop().await;
     }
 
-    /// Whether the last leader that a node has logged is itself. After a graceful stop, that means it did not hand over.
+    /// Whether a node's log names that node as the most recent leader. After a graceful stop, this means that the node
+    /// did not transfer leadership.
     pub(crate) fn stopped_as_leader(stage: &Stage, letter: char) -> bool {
         let name = if letter == 'a' { "a.log".to_owned() } else { format!("node-{}.log", number_of(letter)) };
         let log = fs::read_to_string(stage.path(&name)).unwrap();

@@ -1,4 +1,4 @@
-//! Tests the runbook of key rotation.
+//! Tests the key rotation runbook.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,7 +22,7 @@ use super::roles::{
 use super::stage::{LEDGER, Running, Stage, errors, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
-/// The machines of the page's second validator and of its prover.
+/// The hosts of the runbook's second validator and of its prover.
 const SECOND: char = 'e';
 const PROVER: char = 'f';
 
@@ -60,7 +60,8 @@ impl Submitting {
         self.pace.wait_for_progress(10, count).await;
     }
 
-    /// Waits until everything is answered. Returns the committed transactions and the other outcomes.
+    /// Stops the load and waits for all outstanding responses. Returns the committed transactions and the other
+    /// outcomes.
     async fn stop(self) -> (Acknowledged, Vec<Outcome>) {
         self.stopping.store(true, Ordering::SeqCst);
         for client in self.task {
@@ -122,7 +123,7 @@ async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: R
         let is_healthy = |shown: &str| shown.lines().any(|row| row.contains(&new_key) && row.contains("healthy"));
         stage.retry_until(&format!("seriatim admin status --endpoint {letter}:7400"), is_healthy).await;
     }
-    // killed while it validates bundles
+    // Kill the old validator while it is validating bundles.
     drop(old);
     submitting.wait_for_progress().await;
     let printed = stage.run_ok("seriatim admin remove-validator OLD-VALIDATOR-KEY --endpoint a:7400").await;
@@ -164,7 +165,7 @@ async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Runn
     stage.environment.push(("SERIATIM_TRUST", trust));
     assert_eq!(stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
     eventually(|| async { attested(&stage.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
-    // killed with proofs that are not attested yet
+    // Kill the old prover while it has proofs that are not attested yet.
     drop(old);
     submitting.wait_for_progress().await;
     let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
@@ -253,7 +254,7 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     let data_dir = format!("{}-prover", place.data.display());
     let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &place.http).await;
 
-    // transactions are not answered before a validator is available
+    // Transactions get no response until a validator is available.
     let client = stage.client(FIRST);
     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
     let first_outcome = eventually(|| async {

@@ -17,14 +17,14 @@ pub(crate) const PAIRS: u8 = 4;
 /// Units of each asset that a pair starts with: more than it settles.
 const ISSUED: i128 = 1_000_000;
 
-/// One settlement, with the times between which its client waited.
+/// The start and end times of one settlement, as seen by its client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TimedSettlement {
     pub(crate) began: Instant,
     pub(crate) ended: Instant,
 }
 
-/// Pairs that settle until they are stopped.
+/// A background load in which pairs of parties settle until they are stopped.
 pub(crate) struct Settling {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicUsize>,
@@ -104,7 +104,7 @@ impl Settling {
         self.pace.wait_for_progress(20, || self.count.load(Ordering::Relaxed)).await;
     }
 
-    /// Waits until no settlement has ended for a moment in which many normally would.
+    /// Waits until no settlement has finished for a period in which many normally would.
     pub(crate) async fn wait_for_stall(&self) {
         let count = || self.count.load(Ordering::Relaxed);
         let (mut last, mut idle_polls) = (count(), 0);

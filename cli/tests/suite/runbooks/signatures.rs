@@ -1,4 +1,4 @@
-//! Real processes, of which a validator certifies a forged signature, or one node spoils a true one.
+//! Tests with real processes in which a validator certifies a forged signature, or a node corrupts a valid signature.
 
 use std::process::Output;
 
@@ -29,7 +29,7 @@ async fn start_prover(stage: &Stage, nodes: &str) -> (Running, String) {
     (stage.spawn("prover", owned(&[&arguments[..], &["--http-listen", http]].concat())), key)
 }
 
-/// Runs a command that has to fail, and to say all of this.
+/// Runs a command that must fail and print all of the expected texts.
 async fn fails(arguments: &[&str], saying: &[&str]) {
     let output = run(arguments).await;
     let said = text(&output);
@@ -75,7 +75,7 @@ async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_trans
     fails(&[&verify[..], &[&all, "--prover-key", &prover]].concat(), &finding).await;
     fails(&["proof", "show", &batch.to_string(), "--endpoint", &all], &[&id, "REFUTED"]).await;
 
-    // in the log of a repository, and in the history of a snapshot
+    // The forgery is detected both in a repository's log and in a snapshot's history.
     eventually(|| async { (!run(&["verify", "backup", &repository]).await.status.success()).then_some(()) }).await;
     backups.stop().await;
     fails(&["verify", "backup", &repository, "--json"], &[&id, "SignatureFalse"]).await;
@@ -104,7 +104,7 @@ async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands(
     assert!(log.lines().any(|line| ["ALARM", &liar, &id].iter().all(|part| line.contains(part))), "{log}");
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].alarm, None);
 
-    // the audit begins at the liar, and goes on at the other members
+    // The audit starts at the Byzantine node, and continues with the other members.
     let evidence = path(&stage, "evidence");
     let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--prover-key", &prover];
     let lie = format!("node {liar} served false data for batch {batch}");

@@ -1,4 +1,4 @@
-//! A ledger of one node that prunes after ten seconds, for the pages about its record.
+//! A single-node ledger that prunes history after ten seconds, for the archive and proof gaps runbooks.
 
 use std::fs;
 use std::process::Output;
@@ -19,14 +19,14 @@ impl Stage {
         self.path(name).display().to_string()
     }
 
-    /// Runs a command that is not on the page, in this test's directory and against one machine's node.
+    /// Runs a command that is not in the runbook, in this test's directory and against one host's node.
     pub(super) async fn attempt(&self, letter: char, line: &str) -> Output {
         let mut command = tokio::process::Command::from(self.command(words(line)));
         command.current_dir(self.path("")).env("SERIATIM_ENDPOINTS", self.grpc(letter));
         in_time(command.kill_on_drop(true).output()).await.unwrap()
     }
 
-    /// Like [`Self::attempt`], for a command that must succeed. Returns its output.
+    /// Like [`Self::try_exec`], for a command that must succeed. Returns the command's output.
     pub(super) async fn must(&self, letter: char, line: &str) -> String {
         let output = self.attempt(letter, line).await;
         assert!(output.status.success(), "{line}: {}", errors(&output));

@@ -1,4 +1,4 @@
-//! Runs the commands of a page as printed, with all of the page's machines on this one.
+//! Runs a runbook's commands as printed, with all of the runbook's hosts mapped to the local machine.
 //!
 //! The `start` methods return when the process is ready. The `spawn` methods return at once. They are for processes that cannot be
 //! ready yet, such as a node that still has to join or has no quorum, and for processes that are expected to fail.
@@ -24,10 +24,10 @@ use crate::probes::wait_until_ready;
 
 pub(crate) const LEDGER: &str = "venue";
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_seriatim");
-/// The machines of the nodes, and `v` for a validator.
+/// The letters that name the hosts: `a` to `f` for nodes, and `v` for a validator.
 const LETTERS: &str = "abcdefv";
 
-/// The addresses and the data directory that replace those of a page's machine.
+/// The local addresses and data directory that stand in for one of a runbook's hosts.
 #[derive(Debug, Clone)]
 pub(crate) struct Host {
     pub(crate) grpc: String,
@@ -48,7 +48,7 @@ impl Drop for Stage {
 /// A process that is killed when dropped.
 pub(crate) struct Running {
     child: ChildProcess,
-    /// The address of its probes, if it has any.
+    /// The HTTP address of the process's health probes, if it serves any.
     http: Option<String>,
 }
 
@@ -71,12 +71,12 @@ impl Running {
         self.child.signal(Signal::CONT);
     }
 
-    /// Waits until the process ends by itself, and returns its exit code.
+    /// Waits until the process exits by itself, and returns its exit code.
     pub(crate) async fn ended(mut self) -> Option<i32> {
         in_time(self.child.exited()).await.code()
     }
 
-    /// Stops the process with SIGTERM, as a service manager would. It must end successfully.
+    /// Stops the process with SIGTERM, as a service manager would. The process must exit successfully.
     pub(crate) async fn stop(mut self) {
         self.child.signal(Signal::TERM);
         let status = in_time(self.child.exited()).await;
@@ -84,20 +84,20 @@ impl Running {
     }
 }
 
-/// The machines of a page, by letter.
+/// Runs a runbook's commands on local stand-ins for its hosts, and records which commands ran.
 pub(crate) struct Stage {
     page: &'static str,
     directory: TempDir,
     pub(crate) hosts: BTreeMap<char, Host>,
     /// The environment variables of every process.
     pub(crate) environment: Vec<(&'static str, String)>,
-    /// Further texts on the page, with their replacements.
+    /// Additional texts to replace in the runbook's commands, each with its replacement.
     pub(crate) replacements: Vec<(&'static str, String)>,
     pub(crate) ran: BTreeSet<String>,
 }
 
 impl Stage {
-    /// A stage with long election timeouts, so that a busy machine does not cause elections.
+    /// Creates a runner with long election timeouts, so that a busy machine does not cause elections.
     pub(crate) fn new(page: &'static str) -> Self {
         let (name, value) = LONG_ELECTION_TIMEOUT;
         let mut stage = Self::with_quick_elections(page);
@@ -105,7 +105,7 @@ impl Stage {
         stage
     }
 
-    /// A stage with the default election timeout. Its test must not assume that a leader stays.
+    /// Creates a runner with the default election timeout. The test must not assume that the leader stays the same.
     pub(crate) fn with_quick_elections(page: &'static str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses: Vec<_> = free_addresses(2 * LETTERS.len()).iter().map(ToString::to_string).collect();
@@ -117,7 +117,7 @@ impl Stage {
         Self { page, directory, hosts, environment: Vec::new(), replacements: Vec::new(), ran: BTreeSet::new() }
     }
 
-    /// Limits the protocol version of all programs that are started from now on; `None` removes the limit.
+    /// Limits the protocol version of all processes that are started from now on. `None` removes the limit.
     pub(crate) fn limit_protocol(&mut self, version: Option<&'static str>) {
         const VARIABLE: &str = "SERIATIM_PROTOCOL_NEWEST";
         self.environment.retain(|(name, _)| *name != VARIABLE);
@@ -143,13 +143,13 @@ impl Stage {
         patient(&Access::plain(endpoints)).validity(validity).connect().unwrap()
     }
 
-    /// The arguments of a command on the page, with the addresses and directories of this test.
+    /// Returns the arguments of a runbook command, with this test's addresses and directories substituted.
     pub(crate) fn arguments(&mut self, host: char, line: &str) -> Vec<String> {
         let line = self.line(host, line);
         line.strip_prefix("seriatim ").unwrap().split(' ').map(str::to_owned).collect()
     }
 
-    /// Runs a `curl` line of the page: waits for the content, and writes it to the file that the line names.
+    /// Emulates a `curl` line of the runbook: waits for the content, and writes it to the file that the line names.
     pub(crate) async fn download(&mut self, line: &str) {
         let line = self.line('d', line).replace('\'', "");
         let (from, file) = line.strip_prefix("curl -fsS http://").unwrap().split_once(" >").unwrap();
@@ -191,7 +191,7 @@ impl Stage {
         text
     }
 
-    /// Runs a command of the page on a machine, and waits for its end.
+    /// Runs a runbook command on a host, and waits for it to exit.
     pub(crate) async fn run_on(&mut self, host: char, line: &str) -> Output {
         let mut command = {
             let arguments = self.arguments(host, line);
@@ -202,7 +202,7 @@ impl Stage {
 
     /// Runs a command that must succeed and does not depend on the machine. Returns its output.
     pub(crate) async fn run_ok(&mut self, line: &str) -> String {
-        // of the commands that end by themselves, only a restore depends on its machine, which is d
+        // Among the commands that exit by themselves, only a restore depends on its host, which is d.
         self.run_ok_on('d', line).await
     }
 
@@ -212,7 +212,7 @@ impl Stage {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Repeats a command until it succeeds, as the page says.
+    /// Repeats a command until it succeeds, as the runbook instructs.
     pub(crate) async fn retry(&mut self, line: &str) -> String {
         self.retry_until(line, |_| true).await
     }
@@ -226,7 +226,7 @@ impl Stage {
             if output.status.success() && is_expected(&printed) {
                 return Some(printed);
             }
-            // shown if the test fails
+            // This output is shown if the test fails.
             if last.replace(Some(output.clone())).as_ref() != Some(&output) {
                 println!("repeating {line}:\n{printed}{}", errors(&output));
             }
@@ -235,7 +235,7 @@ impl Stage {
         .await
     }
 
-    /// Starts a command of the page that runs until it is stopped.
+    /// Starts a runbook command that runs until it is stopped.
     pub(crate) async fn start(&mut self, host: char, line: &str) -> Running {
         self.spawn_line(host, line).ready().await
     }
@@ -245,7 +245,7 @@ impl Stage {
         self.spawn(&host.to_string(), arguments)
     }
 
-    /// Starts a process that is not on the page. `name` names its log.
+    /// Starts a process that is not in the runbook. `name` is the name of its log file.
     pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> Running {
         self.spawn(name, arguments).ready().await
     }
@@ -301,7 +301,7 @@ impl Stage {
         self.status(letter).await
     }
 
-    /// The status of a node that may still be starting, or may be no member.
+    /// Fetches a node's status over HTTP, which works even if the node is still starting or is not a member.
     pub(crate) async fn own_status(&self, letter: char) -> Value {
         eventually(|| async { serde_json::from_slice(&http_get(&self.hosts[&letter].http, "/v1/status")?).ok() }).await
     }
@@ -333,25 +333,26 @@ impl Stage {
         nodes.iter().find(|node| node["node"] == own).unwrap().clone()
     }
 
-    /// The numbers of the voters, as a node reports them.
+    /// Returns the node ids of the voters, as a node reports them.
     pub(crate) async fn voters(&self, letter: char) -> Vec<u64> {
         let status = self.status(letter).await;
         let members = status["members"].as_array().unwrap().iter();
         members.filter(|member| member["voter"] == true).map(|member| member["node"].as_u64().unwrap()).collect()
     }
 
-    /// Waits until a node reports these voters. It may hear of a change after the command that made it has ended.
+    /// Waits until a node reports these voters. The node may learn of a change only after the command that made the
+    /// change has exited.
     pub(crate) async fn wait_for_voters(&self, letter: char, expected: &[u64]) {
         eventually(|| async { (self.voters(letter).await == expected).then_some(()) }).await;
     }
 
-    /// Checks that every command of the page was run. The test of a page ends with this.
+    /// Asserts that every command in the runbook was run. A runbook's test calls this last.
     pub(crate) fn all_ran(&self) {
         let commands: BTreeSet<String> = commands_of(self.page).into_iter().map(str::to_owned).collect();
         assert_eq!(self.ran, commands, "every command of the page was run, and no other counts as one");
     }
 
-    /// The same for some sections, where several tests share a page.
+    /// Asserts that every command in the given sections was run, for runbooks that several tests share.
     pub(crate) fn all_ran_in(&self, titles: &[&str]) {
         let sections = sections_of(self.page).filter(|(title, _)| titles.contains(title));
         let commands: BTreeSet<String> = sections.flat_map(|(_, text)| commands_of(text)).map(str::to_owned).collect();

@@ -1,4 +1,4 @@
-//! Tests the page on trust files, with real nodes that change their keys, fail and fork.
+//! Tests the trust file guide, with real nodes that change their keys, fail and fork.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -18,7 +18,7 @@ const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
 const SECTIONS: &[&str] =
     &["Create a trust file", "Update the trust file", "Verify the ledger", "Verify a receipt", "Verify a proof"];
 
-/// Runs a command in the stage's directory, with node a as its endpoint unless it names one.
+/// Runs a command in the runner's directory, with node a as the default endpoint.
 async fn run(stage: &Stage, line: &str) -> Output {
     let mut command = stage.command(line.split(' ').map(str::to_owned).collect());
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
@@ -35,7 +35,7 @@ async fn shown(stage: &Stage, line: &str) -> Value {
     serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
 }
 
-/// Returns the command's JSON.
+/// Runs a command that must fail with `reason`, and returns its JSON output.
 async fn refused(stage: &Stage, line: &str, why: &str) -> Value {
     let output = run(stage, &format!("{line} --json")).await;
     assert!(output.status.code() == Some(1) && errors(&output).contains(why), "{line}: {}", errors(&output));
@@ -60,7 +60,7 @@ async fn wait_until_attested(stage: &Stage, prover: &str) {
     eventually(|| async { attested(&stage.status('a').await, prover).filter(|batch| *batch >= newest) }).await;
 }
 
-/// An address that leads to node a for one connection, as if the node failed after its first answer.
+/// Returns an address that proxies a single connection to node a, as if the node failed after its first response.
 async fn failing_endpoint(stage: &Stage) -> String {
     let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), stage.grpc('a').to_owned());
     let address = listener.local_addr().unwrap().to_string();
@@ -271,7 +271,7 @@ async fn a_restore_is_followed_once_the_governors_have_approved_it() {
     sign_and_submit(&stage, "appoint.txt").await;
     commit_something(&stage.client("a")).await;
     done(&stage, "admin backup backup").await;
-    // the restore takes this change back
+    // The restore undoes this change.
     done(&stage, "admin void-changes --prepare void.txt").await;
     sign_and_submit(&stage, "void.txt").await;
     commit_something(&stage.client("a")).await;

@@ -1,4 +1,4 @@
-//! Tests the runbook of upgrades: programs of two versions run in one cluster while clients settle.
+//! Tests the upgrades runbook. Binaries of two protocol versions run in one cluster while clients settle.
 
 use std::fs;
 
@@ -79,8 +79,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     wait_for_versions(&stage, 1, NEWEST).await;
     wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
 
-    // The leader is killed during the upgrade of the protocol. The third node is paused, so the command has to wait for its
-    // answer.
+    // The leader is killed during the protocol upgrade. The third node is paused, so the command has to wait for that
+    // node's response.
     let leader = stage.wait_for_leader("abc").await;
     let others: Vec<char> = "abc".chars().filter(|letter| *letter != leader).collect();
     let address = stage.grpc(others[0]).to_owned();
@@ -89,8 +89,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
         let raise = ["admin".to_owned(), "raise-protocol".to_owned(), "--endpoint".to_owned(), address.clone()];
         let raising = tokio::spawn(seriatim(raise.to_vec()));
         settling.wait_for_progress().await;
-        // The command waits only five seconds for that answer. If a busy machine delayed the settlements for longer, it is
-        // started again.
+        // The command waits only five seconds for the paused node's response. If a busy machine delayed the settlements
+        // for longer, the command is started again.
         (!raising.is_finished()).then_some(raising)
     })
     .await;
@@ -105,7 +105,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     settling.wait_for_progress().await;
     wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
 
-    // the old program can no longer take part
+    // The old binary can no longer join the cluster.
     nodes.stop(&mut stage, 'c').await;
     stage.limit_protocol(Some("1"));
     let log = stage.path("node-3.log");

@@ -23,7 +23,8 @@ fn cargo(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Rows of the crate table: `| [name](folder/) | sentence | uses | must not know |`.
+/// Parses the dependencies from the crate table, whose rows are
+/// `| [name](directory/) | sentence | uses | must not know |`.
 fn uses_on_the_map() -> Uses {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let rows = map.lines().filter(|line| line.starts_with("| ["));
@@ -40,7 +41,7 @@ fn uses_on_the_map() -> Uses {
     .collect()
 }
 
-/// Dependencies on crates of this workspace, except those for tests.
+/// Returns each crate's dependencies on other workspace crates, excluding test dependencies.
 fn uses_in_the_build() -> Uses {
     let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
@@ -79,7 +80,8 @@ fn these_tests_build_no_other_crate_of_the_workspace() {
     assert_eq!(tree.lines().filter(|line| line.contains("(/")).count(), 1, "{tree}");
 }
 
-/// Every test program links its own copy of the system. A test in a target with `test = false` would never run.
+/// Each crate has at most one integration test binary, because every such binary links the whole system. A target with
+/// `test = false` must contain no tests, because they would never run.
 #[test]
 fn a_crate_has_one_program_of_integration_tests_and_hides_no_unit_test() {
     fn has_tests(path: &Path) -> bool {
@@ -101,8 +103,8 @@ fn a_crate_has_one_program_of_integration_tests_and_hides_no_unit_test() {
     }
 }
 
-/// The laboratory uses the product, never the other way round. So the released program contains no fault injection, no planted
-/// bugs and no clock that tests can step, and it builds without special flags.
+/// The test harness depends on the product, never the reverse. The released binary therefore contains no fault
+/// injection, no injected bugs and no clock that tests can step, and it builds without special flags.
 #[test]
 fn nothing_of_the_laboratory_is_in_the_product() {
     let tree = |package| {
@@ -213,7 +215,7 @@ fn the_tests_on_the_page_of_testing_run() {
     assert_eq!(not_run(&named), Vec::<&(String, String)>::new());
 }
 
-/// The page says what each role cannot do, and each such row must name the test that proves it.
+/// The threat model lists what each role cannot do, and each such row must name the test that proves it.
 #[test]
 fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
     let named = tests_named_on("docs/concepts/threat-model.md");
@@ -235,7 +237,7 @@ fn code_of(module: &Path, depth: usize) -> Vec<(usize, String)> {
     nested.chain([(depth, own.clone())]).collect()
 }
 
-/// In the order of their declarations.
+/// Returns the names of the submodules that `code` declares, in declaration order.
 fn submodules(code: &str) -> Vec<String> {
     code.lines().filter_map(|line| Some(line.split_once("mod ")?.1.strip_suffix(';')?.to_owned())).collect()
 }

@@ -1,4 +1,4 @@
-//! Runs the functions of `scripts/prepare.sh` on imitations of other machines.
+//! Tests the functions of `scripts/prepare.sh` in mocked machine environments.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -17,7 +17,7 @@ const GNU_OPTIONS: [(&str, &[&str]); 8] = [
     ("stat", &["-c", "--format"]),
     ("xargs", &["-d", "--delimiter"]),
 ];
-/// Commands that macOS or zsh lacks.
+/// Commands that are not available on macOS or in zsh.
 const MISSING_COMMANDS: [&str; 7] = ["mapfile", "nproc", "readarray", "sha256sum", "shuf", "tac", "timeout"];
 
 /// Splits shell code into simple commands. Quoted and escaped characters become `_`, so only the shell's own syntax remains.

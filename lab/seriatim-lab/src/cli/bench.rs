@@ -1,4 +1,4 @@
-//! `seriatim bench`, except `bench load`, with which people measure their own cluster.
+//! The `seriatim bench` subcommands, except `bench load`, which users run against their own clusters.
 
 mod scale;
 mod strategies;

@@ -1,4 +1,4 @@
-//! `seriatim chaos`: faults, on simulated and on real clusters.
+//! `seriatim chaos`: fault injection on simulated and real clusters.
 
 mod live;
 mod check;

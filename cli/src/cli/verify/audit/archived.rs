@@ -34,17 +34,17 @@ pub(super) struct ArchiveArguments {
     progress_file: Option<PathBuf>,
 }
 
-/// The findings of earlier runs, and the trust that they rest on.
+/// The results of earlier audit runs, and the provers that those runs trusted.
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct SavedAudit {
-    /// The batch of the checkpoint with which the first run began; 0 without one.
+    /// The batch of the checkpoint from which the first run started, or 0 if there was no checkpoint.
     pub(super) start_batch: u64,
     provers: Vec<Party>,
     required: usize,
     pub(super) progress: AuditProgress,
 }
 
-/// What an audit has taken from the archive.
+/// Details of an audit's use of the archive.
 #[derive(Debug)]
 pub(super) struct ArchiveFindings {
     pub(super) batches: u64,
@@ -58,7 +58,7 @@ impl SavedAudit {
         Self { start_batch, provers: options.provers.clone(), required: options.required, ..Self::default() }
     }
 
-    /// Refuses findings that would not hold with these options.
+    /// Fails if the saved audit trusted a prover that `options` does not, or required fewer provers.
     pub(super) fn require_valid_for(&self, options: &AuditOptions) -> anyhow::Result<()> {
         ensure!(
             options.required <= self.required && self.provers.iter().all(|key| options.provers.contains(key)),
@@ -88,7 +88,7 @@ impl ArchiveArguments {
         })
     }
 
-    /// Runs an audit to its end.
+    /// Runs an audit to completion, periodically saving its progress if a progress file was given.
     pub(super) async fn run(
         &self,
         mut audit: ArchiveAudit<'_>,
@@ -99,7 +99,8 @@ impl ArchiveArguments {
         let (last_batch, mut due) = (audit.last_batch, Instant::now());
         while audit.advance(&mut |record| seen(record, last_batch)).await.map_err(with_advice)? {
             let is_due = Instant::now() >= due || audit.replay.frontier().batch == last_batch;
-            // A finding may be cured, for example when a gap is closed, so the next run has to look again.
+            // Do not save progress past a problem. The problem may be resolved later, for example when a gap is closed,
+            // so the next run must check again.
             let acknowledged = super::summary::acknowledged(&audit.progress.changes);
             let is_attested = saved.provers.is_empty() || audit.progress.unattested.without(&acknowledged).is_empty();
             if let Some(path) =

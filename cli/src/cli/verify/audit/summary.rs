@@ -1,4 +1,4 @@
-//! What `verify ledger` has established, and what it has not.
+//! The final report of `verify ledger`, which lists the verified facts and the unverified assumptions.
 
 use client::trust::{Continuity, Trust, TrustUpdate};
 use client::{AuditOptions, AuditReport, ProverRemoval, UnprovedVerdict, quoted_text};
@@ -15,20 +15,20 @@ use crate::cli::trust::{update_lines, update_view};
 use crate::cli::verify::supply::AssetSupply;
 use crate::cli::verify::trust::Trusted;
 
-/// The result of an audit that came to its end.
+/// The result of a completed audit.
 #[derive(Debug)]
 pub(super) struct Summary {
     trusted: Trusted,
     update: Option<TrustUpdate>,
     options: AuditOptions,
-    /// The last batch of the copy; 0 without one.
+    /// The batch of the checkpoint from which the replay started, or 0 if there was no checkpoint.
     start_batch: u64,
     pub(super) report: AuditReport,
     supplies: Vec<AssetSupply>,
     record: RecordFindings,
 }
 
-/// What the nodes and the archive say about the completeness of the record.
+/// Information from the nodes and the archive about how completely the history is archived and proved.
 #[derive(Debug)]
 pub(super) struct RecordFindings {
     pub(super) archive: Option<ArchiveFindings>,
@@ -105,7 +105,8 @@ impl Summary {
             .union(&self.record.coverage.acknowledged)
     }
 
-    /// The restores that the archive has recorded, and others that governors have approved, each as text and as JSON.
+    /// Returns the restores recorded in the archive, followed by any other restores that governors approved, each as
+    /// text and as JSON.
     fn restores(&self) -> Vec<(String, Value)> {
         let recorded = self.record.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
         let approved = self
@@ -147,7 +148,7 @@ impl Summary {
         let audit = &self.report.audit;
         let mut problems = audit.problems.clone();
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
-        // only a replayed acknowledgement counts here, and not a node's report of one
+        // Only an acknowledgement found by the replay counts here, not one that a node merely reports.
         let missing = self.report.unattested.without(&acknowledged(&self.report.changes));
         if needs_provers && !missing.is_empty() {
             // after another problem, this advice could lead the auditor to skip a disputed batch
@@ -167,7 +168,8 @@ impl Summary {
         problems
     }
 
-    /// Node faults that other nodes made up for, and unproved verdicts that do not fail this audit.
+    /// Returns the warnings: node faults that the audit worked around by using other nodes, and unproved verdicts that
+    /// do not fail this audit.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let of_update = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
         let unresolved = self.report.unresolved.iter().map(ToString::to_string);
@@ -185,7 +187,7 @@ impl Summary {
         self.report.replay.frontier().batch
     }
 
-    /// Whether the governors at the end of the replay were found to be those of the trust file.
+    /// Whether the governors at the end of the replay match the governors in the trust file.
     fn has_trusted_governors(&self) -> bool {
         let replay = &self.report.replay;
         let pair = self.trust().zip(replay.governed_settings());

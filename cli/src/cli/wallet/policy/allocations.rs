@@ -1,4 +1,5 @@
-//! The allocations that outlive a change of keys: settling them needs no new signature from their payer.
+//! Lists and withdraws a party's allocations after a key change. Such allocations can still settle without a new
+//! signature from their payer.
 
 use std::io::{IsTerminal, stderr, stdin};
 

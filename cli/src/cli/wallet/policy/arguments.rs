@@ -142,7 +142,7 @@ pub(in crate::cli::wallet) struct RoleOptions {
     pub(super) no_readers: bool,
 }
 
-/// Requires a unit, because `72` would otherwise mean seconds.
+/// Parses a recovery delay. A unit is required, because `72` would otherwise mean seconds.
 fn delay(text: &str) -> Result<Duration, String> {
     if text.trim().parse::<u64>().is_ok() { Err("add a unit, as in 72h".to_owned()) } else { typed::expiry(text) }
 }

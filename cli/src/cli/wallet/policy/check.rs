@@ -11,7 +11,8 @@ use super::super::keyring::{KeyFiles, load_party_file, policy_of};
 pub(super) const RECOVERY_PENDING: u8 = 3;
 pub(super) const UNEXPECTED_POLICY: u8 = 4;
 
-/// Why the policy is not the expected one. The record is the party file of `--key`, or else `NAME.party` beside it.
+/// Describes how the ledger's policy differs from the recorded policy, or returns `None` if no difference is found. The
+/// recorded policy comes from the party file of `--key`, or from `NAME.party` next to it.
 pub(super) async fn compare(
     client: &Client,
     book: &AddressBook,

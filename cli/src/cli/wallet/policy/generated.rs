@@ -1,7 +1,8 @@
 //! The key files that `rotate` and `recover` generate beside the party file: `NAME.VERSION.key`, or `NAME.VERSION-2.key` if that
 //! name is taken.
 //!
-//! Invariant: a file's name is never a reason to reuse its key. A restore rewinds the version, so the key may have been revoked.
+//! Invariant: a key is never reused merely because its file has the expected name. A restore rewinds the policy
+//! version, so that key may have been revoked.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +16,8 @@ use super::super::keyring::{HeldKey, incarnation};
 use super::super::session::WalletSession;
 
 impl WalletSession {
-    /// A new key for the change that `change_to` builds, or the key of an earlier or concurrent run of the same change.
+    /// Generates a key for the change that `build_change` builds, or reuses the key from an earlier or concurrent run
+    /// of the same change.
     pub(super) async fn next_key(
         &mut self,
         suffix: &str,
@@ -59,7 +61,7 @@ pub(super) fn create_key(path: PathBuf) -> anyhow::Result<HeldKey> {
     HeldKey::read(path)
 }
 
-/// The keys that were generated beside a party file, whether or not it lists them.
+/// Returns the keys that were generated next to a party file, whether or not the party file lists them.
 pub(super) fn generated_keys(party_file: &Path) -> impl Iterator<Item = HeldKey> {
     let entries = party_file.with_file_name(".").read_dir().into_iter().flatten().flatten();
     let is_generated = move |path: &PathBuf| {

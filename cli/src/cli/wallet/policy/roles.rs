@@ -13,7 +13,7 @@ use super::super::keyring::HeldKey;
 use super::arguments::RoleOptions;
 use super::show::duration_text;
 
-/// A shorter recovery delay can pass unnoticed overnight.
+/// Recovery delays below this value cause a warning, because they can elapse unnoticed overnight.
 const SHORT_DELAY_MS: u64 = 24 * 3_600_000;
 
 impl RoleOptions {
@@ -82,7 +82,7 @@ pub(super) fn is_public_key(text: &str) -> bool {
     (is_hexadecimal || has_prefix || text.parse::<PublicKey>().is_ok()) && !Path::new(text).exists()
 }
 
-/// The public key that an argument names. A private key is also added to `held`.
+/// Resolves an argument to a public key. If the argument names a private key, that key is also added to `private_keys`.
 pub(super) async fn resolve_key(text: &str, held: &mut Vec<HeldKey>) -> anyhow::Result<PublicKey> {
     if is_public_key(text) {
         return Ok(text.parse()?);
@@ -99,7 +99,7 @@ pub(super) async fn resolve_key(text: &str, held: &mut Vec<HeldKey>) -> anyhow::
     Ok(key.public())
 }
 
-/// What the signers of a change to the `old` policy should know.
+/// Returns warnings for the signers of a change to the `old` policy.
 pub(in crate::cli::wallet) fn risks(old: &Policy, change: &PolicyChange) -> Vec<String> {
     let Some(new) = change.action.policy() else { return Vec::new() };
     let mut risks = Vec::new();

@@ -15,7 +15,7 @@ use super::generated::generated_keys;
 use super::show::{action_text, status_json, status_text, warn_of_recovery};
 use super::submit;
 
-/// The changes are already signed, so no key is needed.
+/// Resubmits or discards the policy changes that a restore lost. The changes are already signed, so no key is needed.
 pub(in crate::cli::wallet) async fn reapply(
     client: &Client,
     files: KeyFiles,

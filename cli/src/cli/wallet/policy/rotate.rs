@@ -13,7 +13,7 @@ use super::generated::{create_key, generated_keys};
 use super::roles::{is_public_key, resolve_key};
 use super::{ChangeSummary, RotateArguments};
 
-/// How long after an unfinished rotation has committed a plain `rotate` counts as its repeat.
+/// For this long after an interrupted rotation commits, a plain `rotate` counts as a retry of that rotation.
 const REPEAT_WINDOW_MS: u64 = 10 * 60_000;
 
 impl WalletSession {
@@ -82,7 +82,8 @@ impl WalletSession {
         self.change(change_to(new)?, added, summary).await
     }
 
-    /// Asks first in a terminal, because the name may be a typing error for an existing key.
+    /// Generates a key at `path`. In a terminal, asks for confirmation first, because the path may be a mistyped name
+    /// of an existing key.
     async fn create_named_key(&self, path: &str) -> anyhow::Result<HeldKey> {
         eprintln!("warning: {path} does not exist, so a new key is generated there");
         if self.may_prompt {

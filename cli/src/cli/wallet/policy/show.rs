@@ -140,7 +140,7 @@ pub(in crate::cli::wallet) fn action_text(action: &PolicyAction) -> String {
     }
 }
 
-/// Each role and key on a new, indented line.
+/// Formats a policy with each role and each key on its own indented line.
 fn policy_text(policy: &Policy) -> String {
     let line = |key| format!("\n        {key}");
     let quorum = |role: &str, quorum: &Quorum| {
@@ -162,7 +162,7 @@ fn due_text(remaining: Duration) -> String {
     if remaining.is_zero() { "now".to_owned() } else { format!("in {}", duration_text(remaining)) }
 }
 
-/// Rounds up to whole seconds.
+/// Formats a duration, rounded up to whole seconds.
 pub(in crate::cli::wallet) fn duration_text(time: Duration) -> String {
     humantime::format_duration(Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0))).to_string()
 }

@@ -1,4 +1,4 @@
-//! What a signing request does, derived from its signed bytes and the signer's own address book.
+//! Describes the effects of a signing request, based on its signed bytes and the signer's own address book.
 //!
 //! Amounts are also given in minor units, because only those are part of the signed bytes.
 
@@ -122,7 +122,7 @@ impl SigningRequest {
     }
 }
 
-/// When the transaction expires, or an allocation that it creates or settles.
+/// Returns the earliest expiry time of the transaction and of the allocations that it creates or settles.
 fn deadline(body: &Body) -> LogTime {
     let Intent::Movements(Movements { inputs, outputs, .. }) = &body.intent else { return body.valid_until };
     let settled = inputs.iter().filter(|input| input.unlock == Unlock::Settle).map(|input| &input.contract);
@@ -135,7 +135,7 @@ fn deadline(body: &Body) -> LogTime {
 struct EffectWording(Naming);
 
 impl EffectWording {
-    /// Every effect of a transaction, including those that no wallet command prepares.
+    /// Describes every effect of a transaction, including effects that no wallet command prepares.
     fn transaction(&self, body: &Body) -> Vec<String> {
         let mut lines = match &body.intent {
             Intent::Movements(movements) => self.movements(movements),

@@ -7,7 +7,8 @@ use ledger::policy::{Policy, PublicKey, Quorum};
 
 use super::super::policy::duration_text;
 
-/// Each role on an indented line. A role that changes also lists its keys.
+/// Formats the difference between two policies, with one indented line per role. A role that changes also lists its
+/// keys.
 pub(super) fn difference(old: &Policy, new: &Policy, name: impl Fn(&PublicKey) -> String) -> String {
     let mut text = String::new();
     for ((role, old_rule, old), (_, rule, new)) in roles(old).into_iter().zip(roles(new)) {

@@ -24,7 +24,7 @@ use super::super::keyring::HeldKey;
 
 /// Format 2 appends the descriptions of assets. A request without any is written in format 1.
 const VERSION: u8 = 2;
-/// Long enough that whoever prepares requests cannot find two with the same fingerprint.
+/// The fingerprint length, which is long enough that the preparer of a request cannot find a collision.
 const FINGERPRINT_BYTES: usize = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -32,7 +32,8 @@ pub(in crate::cli::wallet) struct SigningRequest {
     /// The ledger's name. Its hash is signed.
     pub(super) ledger: String,
     pub(in crate::cli::wallet) party: Party,
-    /// The policy in force, after the id of its predecessor. Together they determine the policy id, which is signed.
+    /// The id of the previous policy, and the current policy. Together they determine the current policy id, which is
+    /// signed.
     policy: Option<(Option<PolicyId>, Policy)>,
     pub(super) operation: RequestedOperation,
     /// One signature for each of [`Self::messages`].
@@ -126,7 +127,7 @@ impl SigningRequest {
         written.with_context(|| format!("writing {}", path.display()))
     }
 
-    /// Adds the signatures of another copy.
+    /// Adds the signatures from another copy of the same request.
     pub(super) fn merge(&mut self, copy: Self) -> anyhow::Result<()> {
         ensure!(self.messages() == copy.messages(), "the requests differ: all officers must sign copies of one file");
         self.signatures.extend(copy.signatures);
@@ -169,7 +170,8 @@ impl SigningRequest {
         self.policy.as_ref().map(|(previous, policy)| PolicyId::of(&self.party, *previous, policy))
     }
 
-    /// The policy under which the request is signed, or the equivalent of the founding key.
+    /// Returns the policy under which the request is signed, or a single-key policy with the founding key if the party
+    /// has none.
     pub(super) fn policy(&self) -> Policy {
         self.policy.as_ref().map_or_else(|| Policy::single(self.party.into()), |(_, policy)| policy.clone())
     }
@@ -222,7 +224,7 @@ impl SigningRequest {
         quorums
     }
 
-    /// Whether this key's signature counts.
+    /// Whether this key belongs to a quorum that must sign the request.
     pub(in crate::cli::wallet) fn accepts(&self, key: &PublicKey) -> bool {
         self.quorums().iter().any(|(_, quorum)| quorum.keys.contains(key))
     }
@@ -252,7 +254,8 @@ impl SigningRequest {
         Ok(())
     }
 
-    /// Signs with the key files that count, and with keys in an HSM while their signatures are missing. Returns the failures.
+    /// Signs with every eligible key file, and with HSM keys only while their signatures are still needed. Returns the
+    /// signing errors.
     pub(in crate::cli::wallet) async fn sign_with(&mut self, mut keys: Vec<HeldKey>) -> Vec<Error> {
         // every new key must sign, and may complete another quorum
         let (known, mut faults) = (self.policy().keys(), Vec::new());

@@ -1,4 +1,5 @@
-//! What a signer knows independently of a request: names, the time, trusted node keys, and the ledger if it is reachable.
+//! The independent information against which a signer reviews a request: local names, the time, trusted node keys, and
+//! the ledger if it is reachable.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

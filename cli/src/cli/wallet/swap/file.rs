@@ -1,7 +1,8 @@
-//! The files of a swap.
+//! The offer and acceptance files of a single-transaction swap.
 //!
-//! A wallet keeps nothing between its commands. So the party that offers signs its offer, which comes back inside the acceptance.
-//! That signature tells the other party who offers, and the party itself that this is its offer. It is worth nothing on the ledger.
+//! A wallet stores no state between commands, so the offering party signs its offer, and the acceptance includes that
+//! signed offer. The signature identifies the offering party to the counterparty, and lets the offering party recognise
+//! its own offer. The signature authorises nothing on the ledger.
 
 use std::path::Path;
 
@@ -28,7 +29,7 @@ pub(super) struct SignedOffer {
     pub(super) signature: Authorization,
 }
 
-/// An offer and the answer to it.
+/// A signed offer and the counterparty's acceptance of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AcceptedOffer {
     pub(super) signed: SignedOffer,

@@ -1,4 +1,5 @@
-//! What became of a countersigned swap. It needs no help from the party that submits, and a key only on a private ledger.
+//! Looks up the outcome of a countersigned swap. This needs no cooperation from the submitting party, and needs a key
+//! only on a private ledger.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -22,7 +23,7 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
              with --key"
         );
     }
-    // the answer must be about this ledger, and about a transaction that settles these terms
+    // Check that the acceptance is for this ledger, and that its transaction settles these terms.
     let transaction = signed.offer.verify(&client.context().await?, &acceptance)?.id().to_string();
     let (terms, valid_until) = (signed.offer.terms(), history::time(signed.offer.valid_until()));
     if let Some(ended) = print_if_ended(client, terms, &acceptance, as_json).await? {
@@ -43,7 +44,7 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
     Ok(ExitCode::FAILURE)
 }
 
-/// Prints the end of a swap; `None` if it can still happen.
+/// Prints a swap's final outcome. Returns `None` if the swap can still settle.
 pub(super) async fn print_if_ended(
     client: &Client,
     terms: &Terms,
@@ -60,7 +61,8 @@ pub(super) async fn print_if_ended(
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. } => Err(problem),
         },
     };
-    // asked last: another acceptance of the same terms may have settled them, and they are remembered for longer
+    // Look up the terms last: another acceptance may have settled them, and terms are retained for longer than
+    // transactions.
     if let Some(winner) = settled_by(client, terms).await? {
         return Ok(Some(print_settled(terms, &winner, as_json)));
     }

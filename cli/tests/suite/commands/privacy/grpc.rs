@@ -1,4 +1,4 @@
-//! Calls any gRPC method by its name, with a request for Alice's business.
+//! Calls any gRPC method by name, with a request for Alice's private data.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 use super::venue::{Answer, Venue};
 
-/// Leaves messages as they are.
+/// A gRPC codec that passes message bytes through unchanged.
 #[derive(Clone, Copy)]
 struct Unchanged;
 
@@ -47,7 +47,7 @@ impl Decoder for Unchanged {
     }
 }
 
-/// The first message of the answer, with the status that HTTP would have for a refusal.
+/// Calls a method. Returns the first response message, or the refusal with its equivalent HTTP status.
 pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> Answer {
     let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
     grpc.ready().await.unwrap();
@@ -66,14 +66,14 @@ pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> An
             let refusals =
                 [(ProblemKind::Unauthenticated, 401), (ProblemKind::Forbidden, 403), (ProblemKind::NotFound, 404)];
             let status = refusals.into_iter().find(|(kind, _)| *kind == problem.kind).map_or(400, |(_, status)| status);
-            // nodes tell each other of a refusal in words only
+            // Node-to-node methods report a refusal only in the message text.
             let status = if problem.message.contains(" is restricted to a node: ") { 403 } else { status };
             Answer { status, body: format!("{problem:?}").into_bytes() }
         }
     }
 }
 
-/// Methods that are not named here get an empty request.
+/// Builds the encoded request for a gRPC method. Methods that are not listed here get an empty request.
 pub(super) fn request(venue: &Venue, method: &str, variant: &str, passes: Vec<Bytes>) -> Vec<u8> {
     let id = |field: &str| Bytes::from(hex::decode(venue.open[field].as_str().unwrap()).unwrap());
     let (transaction, batch) = (id("transaction"), venue.open["batch"].as_u64().unwrap());

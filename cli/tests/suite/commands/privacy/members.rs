@@ -1,4 +1,5 @@
-//! What members of a private ledger do: with the wallet, with the SDK, and through a desk that lacks their keys.
+//! Tests of how participants use a private ledger: with the wallet, with the SDK, and through a desk that does not have
+//! their keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,7 +112,7 @@ async fn a_stream_ends_with_its_pass_unless_the_client_has_the_next_one() {
     assert!(contains(&ended.body, b"has expired"), "{}", String::from_utf8_lossy(&ended.body));
     assert_eq!(in_time(streams[0].next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
 
-    // between the end of the first stream and the beginning of the second
+    // This payment commits between the end of the first stream and the start of the second.
     let paid = json!({ "action": "pay", "reference": "between", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
     venue.administer("POST /v1/settlements", &paid);
     let batch = in_time(streams[1].next()).await.unwrap().unwrap();

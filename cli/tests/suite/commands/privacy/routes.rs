@@ -28,20 +28,20 @@ struct Row {
     body: &'static str,
 }
 
-/// What a caller gets from a row.
+/// The response that a caller must get from a route. A canary is a recognisable piece of Alice's or Bob's private data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expected {
-    /// 401 or 403, without a mark.
+    /// Status 401 or 403, with no private data in the body.
     Refused,
-    /// 401 or 403, on a screen that may have what the caller sees anyway.
+    /// Status 401 or 403, on a screen that may contain data that the caller is allowed to see.
     Forbidden,
-    /// Any answer without a mark.
+    /// Any response that contains no private data.
     NoMark,
-    /// No refusal, and no mark.
+    /// The request is not refused, and the response contains no private data.
     Served,
-    /// No refusal.
+    /// The request is not refused, and the response may contain anything.
     Permitted,
-    /// Alice's business.
+    /// Status 200, with Alice's private data in the body.
     Marks,
     Anything,
 }
@@ -49,7 +49,8 @@ enum Expected {
 use Expected::{Anything, Forbidden, Marks, NoMark, Permitted, Refused, Served};
 
 const NODE_ACCESS: [&str; 6] = ["public", "own", "everything", "admin", "nodes", "provers"];
-/// A role, whose pass it shows, and what it gets for each access.
+/// The callers of a node: the TLS role, the party whose read credential is presented, and the expected response for
+/// each level in `NODE_ACCESS`.
 const NODE_CALLERS: [(Option<Role>, Option<&str>, [Expected; 6]); 11] = [
     (None, None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (Some(Role::Client), None, [Served, Refused, Refused, Refused, Refused, Refused]),
@@ -66,7 +67,8 @@ const NODE_CALLERS: [(Option<Role>, Option<&str>, [Expected; 6]); 11] = [
 ];
 
 const DESK_ACCESS: [&str; 4] = ["public", "own", "signed-in", "admin"];
-/// A token, and what it gets for each access. The forms of those who may act for Alice would change the venue, and are not sent.
+/// The callers of a desk: the token, and the expected response for each level in `DESK_ACCESS`. Callers that may act
+/// for Alice do not submit forms, because that would change the venue's state.
 const DESK_CALLERS: [(&str, [Expected; 4]); 5] = [
     ("none", [Served, Refused, Refused, Refused]),
     ("confined to carol", [Served, NoMark, NoMark, Refused]),
@@ -106,7 +108,8 @@ impl Row {
     }
 }
 
-/// What is wrong with an answer, if anything is. Marks that the request has may come back.
+/// Describes how a response differs from the expectation, if it does. The response may echo canaries that the request
+/// contains.
 fn fault(expected: Expected, marks: &[Vec<u8>], request: &[u8], answer: &Answer) -> Option<String> {
     let asked = [request, hex::encode(request).as_bytes()].concat();
     let is_asked = |mark: &Vec<u8>| {
@@ -193,7 +196,7 @@ async fn on_a_private_ledger_every_route_shows_each_caller_only_what_is_its_own(
     let faults = [faults_of_nodes_and_provers(&venue).await, faults_of_desk(&venue)].concat();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 
-    // the table has turned on debug logs, and a rejection has amounts
+    // The routes in the table have enabled debug logging, and a rejection includes amounts.
     let poor = json!({ "action": "pay", "reference": "MARK-PAID-2", "party": "marked-bob", "counterparty": "marked-alice", "deliver": "74567804.00 USD" });
     assert_ne!(venue.desk(&venue.administrators_token(), "POST /v1/settlements", &poor.to_string()).status, 200);
     let file = |name: &str| venue.directory.path().join(name).display().to_string();
@@ -213,7 +216,7 @@ async fn on_an_open_ledger_a_confined_token_sees_no_more() {
     let venue = Venue::start(&["--tls", "--provers", "0"]).await;
     let screen = screen_of_shared_payment(&venue, "mixed", "bank").await;
     assert!(screen.contains("with other parties."));
-    // the picture has this payment going in and coming out, and not the sums of its transaction
+    // The diagram shows only this payment's input and output amounts, not the totals of its transaction.
     let picture = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
     assert_eq!(
         ["class=\"amount\"", "<span>1.00</span>"].map(|text| picture.matches(text).count()),
@@ -305,7 +308,7 @@ fn the_table_has_every_method_and_route() {
             }
         }
     }
-    // a desk has all shared routes but this one
+    // A desk serves every shared route except `/log-level`.
     served.retain(|(server, route)| !(*server == "desk" && route.ends_with("/log-level")));
     let definitions = std::fs::read_to_string(root.join("crates/proto/proto/seriatim.proto")).unwrap();
     for service in definitions.split("\nservice ").skip(1) {

@@ -15,20 +15,20 @@ use tls::{Authority, Role};
 use super::super::secured::AnnouncedProcess;
 use super::super::support::in_time;
 
-/// Minor units of what Alice and Bob trade, and of what Alice has left.
+/// The amounts that Alice and Bob trade, and Alice's remaining balance, in minor units.
 const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_678_905, 682_963_194];
-/// The reference of the last event, which is Carol's and Alice's.
+/// The reference of the last event of both Carol and Alice, which marks where to stop reading a stream.
 pub(super) const LAST_REFERENCE: &str = "THE-END";
 
 pub(super) struct Venue {
     pub(super) dev: AnnouncedProcess,
     pub(super) directory: tempfile::TempDir,
-    /// The desk's answers to Alice's open proposal and to her swap.
+    /// The desk's response to Alice's open proposal. The next field holds the response to her swap.
     pub(super) open: Value,
     pub(super) settled: Value,
 }
 
-/// A status of 0 stands for none.
+/// An HTTP or gRPC response. A status of 0 means that there was no response.
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
@@ -88,7 +88,7 @@ impl Venue {
         Key::load(&self.key_file(name)).unwrap()
     }
 
-    /// The CA, and a certificate of this role.
+    /// Returns TLS files with the CA certificate and, if a role is given, a new certificate for that role.
     pub(super) fn files(&self, role: Option<Role>) -> TlsFiles {
         let folder = self.directory.path().join("tls");
         let Some(role) = role else { return TlsFiles { authority: folder.join("ca.crt"), own: None } };
@@ -136,7 +136,7 @@ impl Venue {
         https(&self.files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
     }
 
-    /// Everything that Carol must not learn, each in every encoding that an answer could have.
+    /// Returns the canaries: every value that Carol must not learn, in every encoding that a response could use.
     pub(super) fn marks(&self) -> Vec<Vec<u8>> {
         let mut texts = ["MARK-PAID", "MARK-SETTLED", "MARK-OPEN", "MARK-KEPT", "marked-alice", "marked-bob"]
             .map(str::to_owned)
@@ -163,7 +163,8 @@ pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
     memchr::memmem::find(bytes, part).is_some()
 }
 
-/// `call` is a method and a path. A stream of events is read up to its first line of data that has `last`.
+/// Sends an HTTPS request. `call` is a method and a path. An event stream is read up to the first data line that
+/// contains `stop_marker`.
 pub(super) fn https(files: &TlsFiles, address: &str, call: &str, headers: &[String], body: &str, last: &str) -> Answer {
     let (method, path) = call.split_once(' ').unwrap();
     let mut request =

@@ -1,4 +1,4 @@
-//! `seriatim bench endurance`.
+//! `seriatim bench endurance`: benchmarks a large ledger under sustained load and maintenance operations.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `seriatim bench micro`: measures single steps.
+//! `seriatim bench micro`: microbenchmarks of individual transaction processing steps.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! `seriatim bench scale`: a series of short loads.
+//! `seriatim bench scale`: runs a series of short loads to measure how the cluster scales.
 
 use std::process::ExitCode;
 use std::time::Duration;

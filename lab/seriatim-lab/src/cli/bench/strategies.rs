@@ -22,9 +22,11 @@ use super::ReportArguments;
 use seriatim::cli::demo::single_clients;
 use seriatim::cli::{fresh_run, progress, typed};
 
-/// Numbers of processors for the command lane, whose rate must not depend on them.
+/// The values of the cost model's `processors` setting with which commands are measured. The command rate must not
+/// depend on this setting.
 const COMMAND_PROCESSORS: [usize; 3] = [1, 4, 10];
-/// Deadline of the load's calls: long, because queues are part of the measurement, and a slowed-down model takes its time.
+/// The deadline of the load's calls. It is long because queueing is part of the measurement, and a slowed-down cost
+/// model lengthens every call.
 const DEADLINE: Duration = Duration::from_secs(600);
 
 const EXAMPLES: &str = "\
@@ -131,7 +133,7 @@ pub(super) fn finish(report: &StrategiesReport, output: &ReportArguments) -> any
     Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The combined result of the audits of several clusters: an error in one of them stays.
+/// The combined result of auditing several clusters. A failure in any cluster fails the combined result.
 #[derive(Debug, Default)]
 pub(super) struct AuditSummary {
     unsound: bool,
@@ -139,8 +141,8 @@ pub(super) struct AuditSummary {
 }
 
 impl AuditSummary {
-    /// Audits a cluster for the report's runs from index `first` on, and updates the report with the combined result. The report
-    /// adds up the counts itself.
+    /// Audits a cluster for the report's runs from index `first_run` on, and updates the report with the combined
+    /// result. The report adds up the counts itself.
     pub(super) async fn audit(
         &mut self,
         cluster: &LocalCluster,
@@ -225,7 +227,7 @@ impl StrategiesArguments {
         Ok(report)
     }
 
-    /// Runs something on a new ledger, so that compactions of earlier runs' data do not affect it.
+    /// Runs a benchmark on a new ledger, so that compactions of earlier runs' data do not affect the result.
     async fn on_new_cluster<'a>(
         &self,
         audits: &mut AuditSummary,

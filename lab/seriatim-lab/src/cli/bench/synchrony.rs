@@ -16,12 +16,12 @@ use super::ReportArguments;
 use super::strategies::{AuditSummary, finish};
 use seriatim::cli::{fresh_run, typed};
 
-/// Numbers of threads per node for the scaling by threads.
+/// The thread counts per node that the thread scaling benchmark measures.
 const THREADS: [usize; 4] = [1, 2, 4, 8];
-/// Numbers of validator processes for the scaling by validators.
+/// The validator process counts that the validator scaling benchmark measures.
 const VALIDATORS: [usize; 3] = [1, 2, 4];
-/// Numbers of validators that wait for most of their time, as if each had a core of its own; the waiting time per transaction
-/// in microseconds; and the minimum efficiency of the largest number.
+/// The validator counts for the benchmark in which validators mostly wait, as if each had its own core. The next two
+/// constants are the delay per transaction in microseconds, and the minimum scaling efficiency at the largest count.
 const WAITING: [usize; 4] = [1, 2, 4, 8];
 const WAIT_US: u64 = 2_000;
 const WAITING_EFFICIENCY: f64 = 0.8;
@@ -97,7 +97,7 @@ struct Shape {
     provers: usize,
     /// Threads per node.
     threads: Option<usize>,
-    /// How long a validator delays an answer for each transaction.
+    /// How long a validator delays its response per transaction, in microseconds.
     wait_us: Option<u64>,
 }
 
@@ -150,7 +150,7 @@ impl SynchronyArguments {
         Ok(cluster.stop().await?)
     }
 
-    /// Measures clusters that differ in one number.
+    /// Measures the throughput of clusters that differ only in one count, such as threads or validators.
     async fn scaling(
         &self,
         what: &str,
@@ -192,7 +192,7 @@ impl SynchronyArguments {
             value.into_iter().flat_map(|value| [name.to_owned(), value]).collect::<Vec<_>>()
         };
         let extra = ExtraArguments {
-            // no bundle may get around validators that wait
+            // Disable local validation, so that no bundle bypasses the delayed validators.
             nodes: [
                 option("--compute-threads", threads.map(|threads| threads.to_string())),
                 option("--local-validation-bytes", wait_us.map(|_| "0".to_owned())),

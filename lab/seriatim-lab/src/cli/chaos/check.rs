@@ -1,4 +1,4 @@
-//! `seriatim chaos check`: the workloads and checks against a running cluster.
+//! `seriatim chaos check`: runs the fault test workloads and checks against an existing cluster.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

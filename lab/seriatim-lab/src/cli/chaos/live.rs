@@ -92,7 +92,8 @@ pub(super) fn or_all<T: ValueEnum>(named: Vec<T>) -> Vec<T> {
     if named.is_empty() { T::value_variants().to_vec() } else { named }
 }
 
-/// Impairments need a run of their own: each lasts long, and slow links cannot carry the frequent snapshots of a default run.
+/// Returns all faults except impairments, which need a separate run: each impairment lasts long, and slow links cannot
+/// carry the frequent snapshots of a default run.
 fn default_faults() -> Vec<Fault> {
     Fault::value_variants().iter().copied().filter(|fault| *fault != Fault::Impairments).collect()
 }
