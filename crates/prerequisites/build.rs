@@ -1,11 +1,11 @@
-//! Checks that the system has what the build needs, and finds libz3.
+//! Checks that the build's system dependencies are installed, and locates libz3.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
 const LIBRARY_PATH: &str = "Z3_LIBRARY_PATH_OVERRIDE";
-/// The oldest version that the bindings accept. Keep equal to the one in `scripts/prepare.sh`.
+/// The oldest libz3 version that the bindings accept. Must match the version in `scripts/prepare.sh`.
 const VERSION_MIN: &str = "4.13.3";
 
 /// The output of a program, or `None` if it fails.
@@ -14,19 +14,20 @@ fn printed_by(program: &str, arguments: &[&str]) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// The library folder of Python's package `z3-solver`.
+/// Returns the library directory of the Python package `z3-solver`, if it is installed.
 fn of_python() -> Option<String> {
     let folder =
         "import importlib.util as i, os; print(os.path.join(os.path.dirname(i.find_spec('z3').origin), 'lib'))";
     printed_by("python3", &["-c", folder]).filter(|folder| Path::new(folder).join("libz3.so").exists())
 }
 
-/// Whether the linker finds a libz3 that pkg-config does not know.
+/// Returns whether the linker can find libz3 without the help of pkg-config.
 fn is_linked() -> bool {
     printed_by("cc", &["-shared", "-o", "/dev/null", "-Wl,--no-as-needed", "-lz3"]).is_some()
 }
 
-/// The folder of libz3 if the linker has to be told, or what to do to get it.
+/// Returns the directory of libz3, or `None` if the linker finds the library by default. The error contains
+/// installation advice.
 fn z3_folder() -> Result<Option<String>, String> {
     if let Some(named) = setting(LIBRARY_PATH) {
         return Ok(Some(named));
@@ -55,7 +56,8 @@ fn runs(program: &str) -> bool {
     printed_by(program, &["--version"]).is_some()
 }
 
-/// False only where it is certain: bindgen looks in many places, and only Debian's are known here.
+/// Returns `false` only if libclang is certainly missing. bindgen searches many locations, and this function knows only
+/// Debian's.
 fn may_have_libclang() -> bool {
     let is_libclang = |line: &str| line.contains("libclang") && !line.contains("libclang-cpp");
     setting("LIBCLANG_PATH").is_some()

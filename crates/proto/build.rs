@@ -1,4 +1,4 @@
-//! Compiles the `.proto` files without protoc. The descriptor set is kept for server reflection.
+//! Compiles the `.proto` files without protoc, and saves the descriptor set for server reflection.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! Checks that the RocksDB library that `scripts/setup` has cached still fits the bindings.
 //!
-//! This script is here because only a direct dependent of `librocksdb-sys` is told that crate's version.
+//! The check is in this crate because Cargo exposes the version of `librocksdb-sys` only to its direct dependents.
 
 use std::env;
 use std::path::Path;

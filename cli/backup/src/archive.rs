@@ -20,7 +20,7 @@ use crate::{Repository, RepositoryFault};
 use catalog::Catalog;
 pub use search::ArchivedTransaction;
 
-/// A reader of a repository's log. Its memory does not depend on the length of the indexed log.
+/// A reader of a repository's archived log. Its memory use does not grow with the length of the indexed log.
 #[derive(Debug)]
 pub struct ArchiveReader {
     repository: Repository,
@@ -28,18 +28,19 @@ pub struct ArchiveReader {
 }
 
 impl ArchiveReader {
-    /// Reads nothing yet.
+    /// Creates a reader without accessing the repository.
     #[must_use]
     pub fn new(repository: Repository) -> Self {
         Self { catalog: Mutex::new(Catalog::new(repository.clone(), None)), repository }
     }
 
-    /// A reader that ignores indexed objects which this listing of the log does not have.
+    /// Creates a reader that ignores index entries for objects that are not in the listing `log`.
     pub(crate) fn limited_to(repository: Repository, log: Vec<(u64, u64)>) -> Self {
         Self { catalog: Mutex::new(Catalog::new(repository.clone(), Some(log))), repository }
     }
 
-    /// Reads through the catalog. A missing object is looked up once more, because the writer may have merged its run.
+    /// Runs a read against the catalog. If an object is missing, refreshes the catalog and retries once, because the
+    /// writer may have merged index runs.
     async fn read<T>(&self, read: impl Fn(&mut Catalog) -> Request<'_, T>) -> Result<T, Problem> {
         let mut catalog = self.catalog.lock().await;
         if catalog.is_empty() {

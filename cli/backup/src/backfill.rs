@@ -1,4 +1,4 @@
-//! Fills gaps in the log from the repository's own snapshots, and from the repository that it continues.
+//! Fills gaps in the archived log from the repository's own snapshots, and from the previous repository.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -19,21 +19,22 @@ use crate::{
     ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover,
 };
 
-/// Marks the sources whose batches have been copied, so that none is downloaded twice. The name has a snapshot's last and first
-/// batch, or 0 and the hash of a previous repository's location.
+/// The directory of markers that record which sources have been searched for missing batches, so that none is
+/// downloaded twice. A marker's name holds a snapshot's last and first batch, or 0 and the hash of a previous
+/// repository's location.
 const SEARCHED: &str = "searched";
 
 /// The repository that held the ledger's log before a restore, or before a change of bucket or key.
 #[derive(Debug, Clone)]
 pub struct PreviousRepository {
-    /// Its directory or URL.
+    /// The previous repository's directory or URL.
     pub location: String,
-    /// The file with its encryption key.
+    /// The file with the previous repository's encryption key.
     pub key_file: Option<PathBuf>,
 }
 
 impl Repository {
-    /// The batches up to `newest` that the log should have, and does not.
+    /// Returns the batches up to `newest` that the retention settings require but that are missing from the log.
     pub(crate) async fn missing_batches(
         &self,
         plan: &BackupPlan,
@@ -53,7 +54,7 @@ impl Repository {
         Ok(BatchSet::from(first..=newest).without(&batches_of(log)))
     }
 
-    /// The snapshots that may have some of the missing batches, each with those batches.
+    /// Returns the snapshots that may contain missing batches, each paired with the batches that it may contain.
     pub(crate) async fn unsearched_snapshots(
         &self,
         source: &Self,
@@ -61,7 +62,8 @@ impl Repository {
     ) -> Result<Vec<(SnapshotName, BatchSet)>, RepositoryFault> {
         let (searched, mut found, mut first_possible) = (self.numbered(SEARCHED).await?, Vec::new(), 1);
         for snapshot in source.readable_snapshots().await? {
-            // A later snapshot never begins earlier, so only the first one after a batch can have it.
+            // A later snapshot's history never starts earlier, so only the first snapshot after a batch needs to be
+            // searched for that batch.
             let earlier = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
             first_possible = earlier.map(|(_, begins)| *begins).fold(first_possible, u64::max);
             let wanted = missing.intersection(&(first_possible..=snapshot.batch).into());
@@ -101,7 +103,8 @@ impl Repository {
     ) -> Result<BatchSet, RepositoryFault> {
         let (backup, pin) =
             recover(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
-        // Retention spares an unsearched snapshot anyway. After a failure, the pin would also hold every later one.
+        // Release the pin now, because retention never deletes an unsearched snapshot. After a failure, the pin would
+        // also retain every later snapshot.
         pin.release().await;
         let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(unreadable)?;
         let directory = scratch.path().join("snapshot");
@@ -147,7 +150,8 @@ impl Repository {
         missing: &mut BatchSet,
     ) -> Result<(), RepositoryFault> {
         let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
-        // nobody maintains its index, which may list objects that are gone
+        // List the log directly, because the previous repository's index is no longer maintained and may refer to
+        // deleted objects.
         let log = repository.log().await?;
         let (batches, source) = (batches_of(&log), ArchiveReader::limited_to(repository.clone(), log));
         let contents = ArchiveContents { batches, ..source.contents().await? }.in_history_of(cluster);

@@ -10,7 +10,7 @@ use service::lost_state::LostStateFault;
 /// Why a repository of backups cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RepositoryFault {
-    /// The location is invalid, or its folder cannot be created.
+    /// The location is invalid, or its directory cannot be created.
     #[error("{0}. Specify a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH")]
     Location(String),
     /// The storage failed, and a retry would not help.
@@ -31,7 +31,7 @@ pub enum RepositoryFault {
          empty location"
     )]
     NoRepository(String),
-    /// The repository is known to have existed, and is gone.
+    /// The repository is recorded as having existed, but is now missing.
     #[error(transparent)]
     Lost(#[from] LostStateFault),
     /// The record of the repository's existence cannot be read or written.
@@ -40,13 +40,13 @@ pub enum RepositoryFault {
     /// The key is missing, unreadable or not the repository's.
     #[error("{0}")]
     WrongKey(String),
-    /// The object of this name is missing or damaged.
+    /// The named object is missing or corrupt. Command output reports this error as `ObjectDamaged`.
     #[error(
         "{0} in the repository is missing or corrupt. Try another snapshot with --snapshot, or an earlier point in \
          time with --until"
     )]
     ObjectDamaged(String),
-    /// A node's ledger does not continue the repository's.
+    /// The node's ledger has a different history from the ledger in the repository.
     #[error(
         "{0}. If the ledger was restored or recreated, back it up into a new repository. Otherwise correct --endpoint"
     )]
@@ -57,10 +57,10 @@ pub enum RepositoryFault {
          snapshot"
     )]
     LogGap(u64),
-    /// The moment that was asked for cannot be restored.
+    /// The requested point in time cannot be restored.
     #[error("{0}. `seriatim backups list` shows what can be restored")]
     NotCovered(String),
-    /// The previous repository cannot be read, or does not lead up to this one.
+    /// The previous repository cannot be read, or is not a predecessor of the current repository.
     #[error("{0}")]
     NotContinued(String),
     /// A node failed.
@@ -82,7 +82,7 @@ impl RepositoryFault {
         matches!(self, Self::StoreFailed(text) if means_full(text))
     }
 
-    /// Turns a damaged object into a warning.
+    /// Logs a warning and returns `None` if `read` failed because an object is corrupt. Other errors are propagated.
     pub(crate) fn unless_damaged<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
         if let Err(Self::ObjectDamaged(object)) = &read {
             tracing::warn!(object, "skipping a corrupt object in the repository");
@@ -94,7 +94,8 @@ impl RepositoryFault {
 
 impl From<object_store::Error> for RepositoryFault {
     fn from(fault: object_store::Error) -> Self {
-        // each layer repeats the next one's message, except for the lowest, such as "connection refused"
+        // Append the root cause, such as "connection refused", because the outer messages include every layer except
+        // that one.
         let root_cause = std::iter::successors(fault.source(), |&cause| cause.source()).last();
         let (text, cause) = (fault.to_string(), root_cause.map(ToString::to_string).unwrap_or_default());
         let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };
@@ -124,14 +125,16 @@ impl From<RepositoryFault> for BackupFault {
     }
 }
 
-/// Object stores report a lack of space with various status codes, so only the text tells.
+/// Returns whether an error message reports that the storage is full. Object stores use various status codes for this,
+/// so only the text is reliable.
 fn means_full(error: &str) -> bool {
     let signs =
         ["QuotaExceeded", "StorageFull", "Insufficient Storage", "No space left on device", "Disk quota exceeded"];
     signs.iter().any(|sign| error.contains(sign))
 }
 
-/// Whether a retry may succeed. Storage that refuses, or is full, is reported at once.
+/// Returns whether a retry may succeed. Denied access and full storage are permanent errors, and are reported
+/// immediately.
 fn is_transient(fault: &object_store::Error) -> bool {
     let is_permanent = |cause: &(dyn Error + 'static)| {
         cause.downcast_ref::<std::io::Error>().is_some_and(|cause| {
@@ -148,6 +151,6 @@ fn is_transient(fault: &object_store::Error) -> bool {
     };
     matches!(fault, object_store::Error::Generic { .. })
         && !std::iter::successors(fault.source(), |&cause| cause.source()).any(is_permanent)
-        // S3 refuses a deletion inside an answer whose status is 200
+        // S3 reports a denied deletion inside a response with status 200.
         && !fault.to_string().contains("AccessDenied")
 }

@@ -1,29 +1,30 @@
-//! The guards of a repository by name, so that the model test can disable each one and must then fail. In any other build
-//! all of them are enabled.
+//! The safety mechanisms of a backup repository. The model test disables each in turn, and must then fail. Outside
+//! tests, all are always enabled.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Guard {
-    /// Retention keeps what a reader has pinned.
+    /// Retention does not delete a snapshot that a reader has pinned.
     Pins,
-    /// What has expired is deleted only after a grace period.
+    /// Expired objects are deleted only after a grace period.
     Grace,
     /// A request that failed is sent again.
     Retries,
-    /// Age must be confirmed by the ledger's clock.
+    /// A snapshot expires only if the ledger's clock confirms its age.
     LedgerClock,
-    /// Age must be confirmed by this machine's clock.
+    /// A snapshot expires only if the local clock confirms its age.
     LocalClock,
-    /// One unusually long pause between snapshots does not count as age.
+    /// A single unusually long interval between snapshots does not count towards their age.
     Pause,
-    /// A writer does not start beside a running one.
+    /// A writer does not start while another writer is running.
     Claim,
-    /// A writer that was replaced changes nothing.
+    /// A writer that has been replaced can no longer modify the repository.
     Fence,
-    /// A node has to be of the repository's incarnation.
+    /// A source node must have the incarnation that the repository has recorded.
     Incarnation,
-    /// A node has to contain the repository's newest head.
+    /// A source node's history must contain the repository's newest head.
     Ancestry,
-    /// A node that has forgotten that head has to be known in another way.
+    /// A source node that has pruned the repository's newest head must be identified by its incarnation or its
+    /// cluster's members.
     Members,
     /// A node is checked again when its snapshot is complete.
     Recheck,

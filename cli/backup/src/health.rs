@@ -10,7 +10,7 @@ use crate::BackupMetrics;
 const OVERDUE_MARGIN: Duration = Duration::from_secs(60);
 
 impl BackupMetrics {
-    /// Adds the conditions at `now`, in Unix time.
+    /// Adds the backup's health conditions to `report`. `now` is the current Unix time.
     pub fn check_health(&self, report: &mut HealthReport, now: Duration) {
         let overdue = |part: &str, time: Duration, interval: Duration| {
             let age = now.saturating_sub(time);

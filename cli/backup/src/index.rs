@@ -20,19 +20,19 @@ use crate::log::LogObject;
 use crate::repository::numbers;
 use crate::{Repository, RepositoryFault};
 
-/// The directory names the version of the format.
+/// The directory of the index's run manifests. The path includes the format version.
 const RUNS: &str = "index/1/runs";
 const PAGES: &str = "index/1/keys";
 const TREES: &str = "index/1/trees";
 
-/// Something by which a transaction can be found.
+/// A key by which an archived transaction can be looked up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SearchKey {
-    /// Its id.
+    /// The transaction's id.
     Transaction(TransactionId),
-    /// Terms that it proposed, settled or refunded.
+    /// The id of terms that the transaction proposed, settled or refunded.
     Terms(TermsId),
-    /// A reference that any party gave to it.
+    /// A reference that any party attached to the transaction.
     Reference(SettlementReference),
 }
 
@@ -52,7 +52,8 @@ impl SearchKey {
         Ok(keys)
     }
 
-    /// A collision only costs a read, because the reader compares the whole key.
+    /// Returns the key's 64-bit hash in the index. A collision only costs an extra read, because the reader compares
+    /// the whole key.
     pub(crate) fn hash(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = match self {
             Self::Transaction(id) => *id.as_bytes(),
@@ -63,7 +64,7 @@ impl SearchKey {
     }
 }
 
-/// What the index knows about one log object.
+/// The index's metadata for one log object.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(crate) struct IndexEntry {
     /// The object's first and last batch.
@@ -73,10 +74,11 @@ pub(crate) struct IndexEntry {
     /// The size of the Merkle log after the object.
     pub(crate) size_after: u64,
     pub(crate) bytes: u64,
-    /// The batches that its attestations cover.
+    /// The batches that the object's attestations cover.
     pub(crate) attested: BatchSet,
     pub(crate) last_attestation: u64,
-    /// The name of the [`Frontiers`] that have the frontier before the object, if that is known.
+    /// The id of the [`Frontiers`] object that stores the Merkle frontier preceding this log object, if that frontier
+    /// is known.
     pub(crate) tree: Option<u64>,
 }
 
@@ -102,15 +104,16 @@ pub(crate) type Frontiers = BTreeMap<u64, MerkleFrontier>;
 /// Hashes of keys in ascending order, each with the position of an entry in its run.
 pub(crate) type KeyPage = Vec<(u64, u32)>;
 
-/// A run's name, which tells a reader whether it needs the run's manifest. The manifest is a list of [`IndexEntry`].
+/// The summary of an index run, as encoded in the name of its manifest. It lets a reader decide whether to fetch the
+/// manifest, which is a list of [`IndexEntry`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) size_after: u64,
-    /// No attestation in the run covers an earlier batch.
+    /// A lower bound on the batches that the run's attestations cover.
     pub(crate) attested_from: u64,
-    /// How often its entries have been merged.
+    /// The number of times that the run's entries have been merged.
     level: u64,
     keys: u64,
 }
@@ -128,7 +131,7 @@ impl Run {
         self.keys.div_ceil(PAGE_KEYS)
     }
 
-    /// The page that can have a hash; `None` if the run has no keys.
+    /// Returns the number of the page on which `hash` belongs, or `None` if the run has no keys.
     pub(crate) fn page_of(&self, hash: u64) -> Option<u64> {
         u64::try_from((u128::from(hash) * u128::from(self.pages())) >> 64).ok().filter(|_| self.keys > 0)
     }

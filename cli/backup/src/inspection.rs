@@ -10,9 +10,6 @@ use crate::{LogRetention, Repository, RepositoryFault};
 
 impl Repository {
     /// Reports which batches and which snapshot the repository has now.
-    ///
-    /// # Errors
-    /// If the storage fails.
     pub async fn inspect(&self) -> Result<wire::RepositoryReport, RepositoryFault> {
         self.report_on(&self.log().await?).await
     }

@@ -1,4 +1,5 @@
-//! Remembers that a repository has existed, so that an unmounted volume or an emptied bucket does not become a new, empty one.
+//! Records that a repository has existed, so that an unmounted volume or an emptied bucket is not silently initialised
+//! as a new repository.
 
 use std::path::Path;
 
@@ -6,7 +7,8 @@ use service::lost_state::{Inventory, LostState, refuse_unless_accepted};
 
 use crate::{Repository, RepositoryFault, store};
 
-/// Where the existence of a repository is recorded, and what to do if the repository is gone.
+/// Settings for detecting a lost repository: where its existence is recorded, and whether the operator has accepted the
+/// loss.
 #[derive(Debug, Clone, Copy)]
 pub struct RepositoryRecord<'a> {
     /// The directory of the inventory. By default, it is the parent of a local repository. Object storage has no default.
@@ -19,7 +21,7 @@ impl RepositoryRecord<'_> {
     /// Opens a repository, or creates it unless it is known to have existed.
     ///
     /// # Errors
-    /// As [`Repository::open_or_create`], and if the repository was lost.
+    /// If [`Repository::open_or_create`] fails, or the repository was lost and the operator has not accepted the loss.
     pub async fn open_or_create(self, location: &str, key_file: Option<&Path>) -> Result<Repository, RepositoryFault> {
         let Some((inventory, entry)) = self.inventory(location).map_err(RepositoryFault::Inventory)? else {
             return Repository::open_or_create(location, key_file).await;

@@ -1,13 +1,16 @@
-//! Continuous backups: snapshots and the batches between them, in a folder or in object storage.
+//! Continuous backups: snapshots and the batches between them, stored in a directory or in object storage.
 //!
 //! ```text
 //! node ─► snapshots (only new files) ─┐
 //!     └─► log (batches, attestations) ┴─► repository ─► recovery (snapshot, then log) ─► node::backup
 //!                                                  └► archive (log and index) ─► audits, provers, receipts
 //! ```
-//! Invariants: an object appears whole or not at all. A snapshot's manifest is written after its files, and removed before
-//! them. The newest snapshot never expires, nor does one that a reader has pinned. One process writes at a time. Nothing is
-//! added from a cluster that is not the repository's, or that contradicts it.
+//! Invariants:
+//! 1. Objects are written atomically.
+//! 2. A snapshot's manifest is written after its files, and removed before them.
+//! 3. The newest snapshot and pinned snapshots never expire.
+//! 4. Only one process writes at a time.
+//! 5. No data is added from a different cluster, or from a cluster whose history contradicts the repository's.
 
 mod archive;
 mod backfill;

@@ -1,5 +1,5 @@
-//! Which cluster a repository belongs to. A name does not say: a restored ledger keeps its name, and shares its past with the
-//! old cluster.
+//! Checks which cluster a repository belongs to. The ledger's name is not sufficient, because a restored ledger has the
+//! same name and early history as the original cluster.
 
 use ledger::Head;
 use ledger::identifier::canonical_bytes;
@@ -9,19 +9,20 @@ use crate::log::records_after;
 use crate::source::{BackupNode, ClusterIdentity, NodeReport};
 use crate::{Repository, RepositoryFault, restorable};
 
-/// The cluster's identity, each time that it has changed. None is overwritten, because storage may forbid that.
+/// The directory that records each change of the cluster's identity. Records are never overwritten, because the storage
+/// may forbid that.
 pub(crate) const CLUSTERS: &str = "cluster";
 
-/// What a node has to agree with.
+/// The cluster identity and newest head in a repository, which a source node must match.
 #[derive(Debug, Default)]
 pub(crate) struct Lineage {
-    /// `None` in an empty repository, and in one that only earlier versions have written.
+    /// The recorded cluster identity. `None` if the repository is empty, or was written only by earlier releases.
     identity: Option<ClusterIdentity>,
     newest: Option<Head>,
 }
 
 impl Lineage {
-    /// The lineage of one head that came from a node with this report.
+    /// Creates a lineage from a node's report and a head that the node supplied.
     pub(crate) fn of(report: &NodeReport, head: Head) -> Self {
         Self { identity: Some(report.identity.clone()), newest: Some(head) }
     }
@@ -30,8 +31,8 @@ impl Lineage {
         Self { newest: self.newest.filter(|newest| newest.batch > head.batch).or(Some(head)), ..self }
     }
 
-    /// Fails with [`RepositoryFault::Forked`] unless the node's ledger continues this one. A ledger without an incarnation
-    /// may gain one, which is what an upgrade does.
+    /// Checks that the node's ledger continues this lineage, and otherwise fails with [`RepositoryFault::Forked`]. A
+    /// ledger without an incarnation may gain one in an upgrade.
     pub(crate) async fn admit(&self, node: &impl BackupNode, report: &NodeReport) -> Result<(), RepositoryFault> {
         let (address, found) = (node.address(), &report.identity);
         let known = self.identity.clone().unwrap_or_default();
@@ -77,7 +78,7 @@ fn name((number, batch): (u64, u64)) -> String {
 impl Repository {
     pub(crate) async fn lineage(&self) -> Result<Lineage, RepositoryFault> {
         let newest = restorable(self).await?.pop().map(|(_, newest)| newest);
-        // an identity without any backup binds to nothing
+        // Ignore the recorded identity if the repository has no backup yet.
         let is_bound = newest.is_some() || !self.snapshots().await?.is_empty();
         Ok(Lineage { identity: if is_bound { self.recorded_identity().await? } else { None }, newest })
     }
@@ -92,7 +93,8 @@ impl Repository {
         Ok(None)
     }
 
-    /// Stores the identity of a node that was admitted, before anything else of it is.
+    /// Stores a verified node's cluster identity if it has changed. Call this before storing any other data from that
+    /// node.
     pub(crate) async fn record(&self, lineage: &mut Lineage, report: &NodeReport) -> Result<(), RepositoryFault> {
         if lineage.identity.as_ref() != Some(&report.identity) {
             let number = self.numbered(CLUSTERS).await?.last().map_or(1, |(last, _)| last.saturating_add(1));

@@ -20,23 +20,25 @@ use crate::store::with_retries;
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const LOG: &str = "log";
-/// An object ends with the batch that reaches this size.
+/// The target size of a log object. An object is closed after the batch with which it reaches this size.
 const OBJECT_BYTES: usize = 8 << 20;
 /// How long a node may take to send a batch that exists.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Consecutive batches. Its name has the numbers of the first and the last.
+/// A stored object that holds consecutive batches. The object's name contains the first and last batch numbers.
 #[derive(Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct LogObject {
     pub(crate) batches: Vec<BatchRecord>,
-    /// Canonical bytes. None is about a later batch. They spare the provers of a restored ledger from proving it again.
+    /// Canonically encoded attestations, none of which covers a batch after this object. They save the provers of a
+    /// restored ledger from proving it again.
     pub(crate) attestations: Vec<Vec<u8>>,
     /// The number of the last attestation in the log so far.
     pub(crate) last_attestation: u64,
 }
 
 impl LogObject {
-    /// The attestations. Their numbers are not stored, and are exact only if the ledger had pruned none between them.
+    /// Returns the attestations with their sequence numbers. The numbers are inferred, and are exact only if the ledger
+    /// had pruned no attestation in between.
     pub(crate) fn numbered(&self) -> impl Iterator<Item = Numbered> {
         let first = self.last_attestation.saturating_sub(u64::try_from(self.attestations.len()).unwrap_or(0)) + 1;
         (first..)
@@ -49,7 +51,7 @@ impl LogObject {
     }
 }
 
-/// Batches and attestations on their way into the log.
+/// Assembles log objects from a stream of batches and pages of attestations.
 struct LogFeed<F> {
     records: Records,
     fetch_page: F,
@@ -59,7 +61,8 @@ struct LogFeed<F> {
 }
 
 impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogFeed<F> {
-    /// The next object, which begins with the first of these batches, and its last head.
+    /// Builds the next log object, starting at the first of `batches`. Also returns the head of the object's last
+    /// batch.
     async fn object(
         &mut self,
         batches: RangeInclusive<u64>,
@@ -107,13 +110,13 @@ pub(crate) fn batches_of(log: &[(u64, u64)]) -> BatchSet {
     log.iter().map(|(first, last)| *first..=*last).collect()
 }
 
-/// The place at which the log continues.
+/// The position at which the next object is appended to the repository's log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogEnd {
     pub(crate) head: Head,
     pub(crate) last_attestation: u64,
-    /// The last batch and attestation of the next object, if a write of it has failed. It may have been stored and read anyway, so it
-    /// is written again with the same content.
+    /// The last batch and last attestation of an object whose write failed. The object may have been stored and read
+    /// anyway, so the retry must write the same content.
     pub(crate) attempted: Option<(u64, u64)>,
 }
 
@@ -121,8 +124,8 @@ pub(crate) fn name((first, last): (u64, u64)) -> String {
     format!("{LOG}/{first:020}-{last:020}")
 }
 
-/// The objects that continue after a batch, up to the first gap. A longer one replaces one that begins alike: it was
-/// written because that one was damaged, or seemed to have failed.
+/// Returns the contiguous log objects after `batch`, up to the first gap. Of two objects with the same first batch, the
+/// longer is used, because it replaces an object that was corrupt or whose write appeared to fail.
 pub(crate) fn continuation(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)> {
     let mut objects = Vec::new();
     for (first, last) in log.iter().copied() {
@@ -135,7 +138,7 @@ pub(crate) fn continuation(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)
     objects
 }
 
-/// A node's records after `known`, which its ledger has to contain.
+/// Streams a node's batch records after `last_stored`, and checks that the node's ledger contains that head.
 pub(crate) async fn records_after(
     node: &impl BackupNode,
     report: &NodeReport,
@@ -172,7 +175,7 @@ async fn next(records: &mut Records, batch: u64) -> Result<BatchRecord, Reposito
 }
 
 impl Repository {
-    /// The first and last batch of each object, in order.
+    /// Lists the log objects as pairs of first and last batch, in order.
     pub(crate) async fn log(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         self.numbered(LOG).await
     }
@@ -188,7 +191,7 @@ impl Repository {
     /// The objects that begin within these batches, without listing the whole log.
     pub(crate) async fn log_within(&self, batches: RangeInclusive<u64>) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let (after, until) = (name((*batches.start(), 0)), name((*batches.end(), u64::MAX)));
-        // a directory is not listed in order
+        // A local directory is not listed in sorted order, so the listing cannot stop early.
         let until = self.folder.is_none().then_some(until.as_str());
         let listed = with_retries(self.retry_timeout, || self.objects.partial_listing(LOG, &after, until)).await?;
         let mut log: Vec<(u64, u64)> = listed.iter().filter_map(numbers::<2>).map(Into::into).collect();
@@ -197,12 +200,13 @@ impl Repository {
         Ok(log)
     }
 
-    /// Whether an object's last batch has this log time or an earlier one. The age of a corrupt object is unknown.
+    /// Returns whether an object's last batch has a log time at or before `time_ms`. Returns `false` for a corrupt
+    /// object, whose age is unknown.
     pub(crate) async fn ends_by(&self, range: (u64, u64), time_ms: u64) -> Result<bool, RepositoryFault> {
         Ok(self.end_of(&[range]).await?.is_some_and(|end| end.head.log_time.unix_millis() <= time_ms))
     }
 
-    /// The place after the last of these objects that is not damaged.
+    /// Returns the log position after the last of `objects` that is not corrupt.
     pub(crate) async fn end_of(&self, objects: &[(u64, u64)]) -> Result<Option<LogEnd>, RepositoryFault> {
         for range in objects.iter().rev() {
             if let Some(object) = RepositoryFault::unless_damaged(self.log_object(*range).await)? {
@@ -216,7 +220,7 @@ impl Repository {
         Ok(None)
     }
 
-    /// Appends everything that the ledger had acknowledged at its report. `end` advances with each object that is stored.
+    /// Appends all batches up to the head in `report`. `end` advances with each object that is stored.
     pub(crate) async fn append_log(
         &self,
         node: &impl BackupNode,
@@ -224,7 +228,8 @@ impl Repository {
         end: &mut LogEnd,
     ) -> Result<(), RepositoryFault> {
         let (newest, records) = (report.head.batch, records_after(node, report, &end.head).await?);
-        // the stream stays with the process that it began with, but the address may have had another one at the report
+        // Check the incarnation again. The stream stays connected to one process, but a different process may have had
+        // this address when `report` was fetched.
         report.require_incarnation(&node.report().await?.identity.incarnation)?;
         let fetch_page = async |from| node.attestations(from).await;
         let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
@@ -238,8 +243,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Stores batches before the end of the log. The last object gets all their remaining attestations, because the objects after
-    /// it are written already.
+    /// Stores batches that fill a gap in the log. The gap's last object receives all remaining attestations for these
+    /// batches, because the later objects are already written.
     pub(crate) async fn fill_gap(
         &self,
         batches: RangeInclusive<u64>,
@@ -265,8 +270,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Removes the objects that end before this batch and, if it is given, by this log time. The last such object then stays, and
-    /// shows that earlier batches have expired.
+    /// Deletes the log objects that end before `batch` and, if `time_ms` is given, at or before that log time. In the
+    /// latter case, the newest such object is retained to show that earlier batches have expired.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
         let mut expired: Vec<_> = self.log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
         if let Some(time_ms) = time_ms {

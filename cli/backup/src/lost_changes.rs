@@ -6,10 +6,11 @@ use tokio::runtime::Handle;
 
 use crate::{RecoveryTarget, Repository, RepositoryFault, recover};
 
-/// The changes after this batch, at which the log had this size. Blocks, so it must not run on the runtime's threads.
+/// Returns the policy changes that a restore to `batch` would lose. `size` is the number of transactions at that batch.
+/// Blocks, so it must not run on the runtime's threads.
 ///
 /// # Errors
-/// If the storage fails. Damaged objects only make the result incomplete.
+/// If the storage fails. Corrupt objects only make the result incomplete.
 pub fn lost_changes(
     repository: &Repository,
     batch: u64,

@@ -1,4 +1,4 @@
-//! The small objects beside the log: its retention, signed heads, and the restores in its history.
+//! A repository's metadata objects: the log's retention setting, signed heads, and records of restores.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ fn path(folder: &str, (major, minor): (u64, u64)) -> String {
 }
 
 impl Repository {
-    /// The log's own retention, which makes the repository an archive. Without it, the log expires with the snapshots.
+    /// Returns the log's retention setting, which makes the repository an archive. Without this setting, the log
+    /// expires with the snapshots.
     ///
     /// # Errors
     /// If the storage fails, or the marker is corrupt.
@@ -41,7 +42,7 @@ impl Repository {
     /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
     ///
     /// # Errors
-    /// As [`Self::log_retention`].
+    /// If the storage fails, or a marker is corrupt.
     pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
         let keep_ms = if let LogRetention::Period(keep) = retention { millis(keep) } else { 0 };
         match self.markers(RETENTION).await?.pop() {
@@ -58,7 +59,7 @@ impl Repository {
     /// The restores in the archived history, oldest first.
     ///
     /// # Errors
-    /// As [`Self::log_retention`].
+    /// If the storage fails, or a marker is corrupt.
     pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
         let markers = self.markers(RESTORES).await?.into_iter();
         Ok(markers
@@ -91,17 +92,18 @@ impl Repository {
         let name = |head: ledger::Head| path(HEADS, (head.batch, head.epoch));
         self.put(&name(signed.head), canonical_bytes(signed)).await?;
         let replaced = previous.filter(|previous| previous.epoch == signed.head.epoch).map(name);
-        // storage may forbid this
+        // Ignore errors, because the storage may forbid deletion.
         drop(self.objects.remove(replaced.as_slice()).await);
         Ok(())
     }
 
-    /// Stores an empty object, whose name is its content.
+    /// Stores a marker: an empty object whose name encodes `numbers`.
     pub(crate) async fn mark(&self, folder: &str, numbers: (u64, u64)) -> Result<(), RepositoryFault> {
         self.put(&path(folder, numbers), Vec::new()).await
     }
 
-    /// The markers in a folder. Each is read, because only its seal authenticates its name.
+    /// Lists the markers in a directory. Each marker is also read, because only its stored checksum or authentication
+    /// tag verifies its name.
     async fn markers(&self, folder: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let markers = self.numbered(folder).await?;
         for marker in &markers {

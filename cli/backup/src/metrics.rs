@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use service::metrics::{Metrics, MetricsWriter};
 
-/// How current a repository of backups is. Times count from the Unix epoch, and are zero until there is one.
+/// Metrics that show how up to date a backup repository is. Times are Unix times, and are zero until the first backup.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupMetrics {
     /// When the newest complete snapshot began.
@@ -18,13 +18,13 @@ pub struct BackupMetrics {
     pub log_interval: Duration,
     /// The last batch that can be restored.
     pub batch: u64,
-    /// The incarnation of the cluster that this batch came from; `None` before the first backup or protocol 6.
+    /// The incarnation of the cluster that produced `last_batch`. `None` before the first backup or protocol 6.
     pub incarnation: Option<[u8; 16]>,
-    /// Attempts that failed, of snapshots and of the log together.
+    /// The total number of failed snapshot and log backup attempts.
     pub failures: u64,
-    /// Whether the storage has failed a snapshot since the last complete one.
+    /// Whether a snapshot has failed with a storage error since the last complete snapshot.
     pub snapshot_storage_failed: bool,
-    /// Whether the storage has failed a copy of the log since the last complete one.
+    /// Whether a log backup has failed with a storage error since the last complete log backup.
     pub log_storage_failed: bool,
     /// The batches that the log should have, and that could not be copied from any source.
     pub missing_batches: u64,

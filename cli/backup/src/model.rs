@@ -1,8 +1,10 @@
-//! The real writer and readers against a naive model of which moments must be restorable, on simulated time.
+//! Tests the real backup writer and readers, on simulated time, against a naive model of the points in time that must
+//! be restorable.
 //!
-//! Storage fails, hangs and loses answers. Writers are killed, cut off and doubled. Clocks jump. Restores run during retention,
-//! with and without the right to write. The ledger is upgraded and pruned, and another cluster of its name takes its addresses.
-//! `SERIATIM_SEED` repeats one seed, and `SERIATIM_SEEDS` runs more.
+//! The storage fails, hangs and loses responses. Writers are killed, disconnected and duplicated. Clocks jump. Restores
+//! run concurrently with retention, with and without write access. The ledger is upgraded and pruned, and another
+//! cluster with the same name takes over its addresses. `SERIATIM_SEED` replays one seed, and `SERIATIM_SEEDS` sets the
+//! number of seeds.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod clusters;
@@ -39,12 +41,12 @@ const START_MS: u64 = 20_000 * DAY_MS;
 const JUMP_MS: u64 = 400 * DAY_MS;
 const EVENTS: u64 = 70;
 
-/// Which clocks are wrong in a run. The storage has the writer's, as a folder does.
+/// The clocks that jump during a run. The storage shares the writer's clock, as a local directory does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClockJumps {
-    /// Again and again, in both directions.
+    /// The writer's clock jumps repeatedly, in both directions.
     Local,
-    /// Again and again, forward.
+    /// The ledger's clock jumps forward repeatedly.
     Ledger,
     BothOnce,
     NoMore,
@@ -55,15 +57,15 @@ struct BackupSimulation {
     random: u64,
     started: Instant,
     jumps: ClockJumps,
-    /// What each clock showed at the start, as it now seems.
+    /// The clock's reading at the start of the simulation, shifted by all jumps so far.
     local_start_ms: u64,
     ledger_start_ms: u64,
     storage: ModelStorage,
     clusters: Vec<ModelCluster>,
-    /// The cluster that answers at each endpoint.
+    /// The index of the cluster that responds at each endpoint.
     endpoints: [Option<usize>; 2],
     restores_at_next_snapshot: bool,
-    /// The naive model: each moment that has ever been backed up, by its batch.
+    /// The naive model: every head that has ever been backed up, by batch number.
     moments: BTreeMap<u64, Head>,
     violations: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
@@ -98,7 +100,7 @@ impl BackupSimulation {
         choices[usize::try_from(self.draw(choices.len().try_into().unwrap())).unwrap()]
     }
 
-    /// True time.
+    /// Returns the simulated time since the start, unaffected by clock jumps.
     fn elapsed_ms(&self) -> u64 {
         self.started.elapsed().as_millis().try_into().unwrap()
     }
@@ -113,7 +115,7 @@ impl BackupSimulation {
         }
     }
 
-    /// The moments that must be restorable: those of the last `KEEP` of true time, and the newest.
+    /// Returns the heads that must be restorable: those within the last `RETENTION` of true time, and the newest.
     fn promised(&self) -> Vec<Head> {
         let is_recent = |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::true_time_ms(head)) < KEEP;
         let newest = self.moments.values().last();
@@ -162,7 +164,7 @@ async fn write(shared: SharedSimulation, once: bool) {
     claim.release().await;
 }
 
-/// A writer that is started again whenever it ends.
+/// Spawns a writer that is restarted whenever it exits.
 fn supervised_writer(shared: &SharedSimulation) -> JoinHandle<()> {
     let shared = shared.clone();
     spawn_local(async move {
@@ -173,7 +175,7 @@ fn supervised_writer(shared: &SharedSimulation) -> JoinHandle<()> {
     })
 }
 
-/// Reads all that a restore of one moment reads, with pauses that add up to `duration`.
+/// Reads every object that a restore to `target` needs, with pauses that add up to `duration`.
 async fn restore(repository: Repository, moment: Head, duration: Duration) -> Result<(), String> {
     let failed = |fault: RepositoryFault| fault.to_string();
     let (recovery, pin) = plan(repository, Some(RecoveryTarget::Batch(moment.batch)), None).await.map_err(failed)?;
@@ -195,7 +197,7 @@ async fn restore(repository: Repository, moment: Head, duration: Duration) -> Re
     if head == moment { Ok(()) } else { Err(format!("it leads to another head, of batch {}", head.batch)) }
 }
 
-/// Restores the oldest moment that is promised, which is the one that retention deletes next.
+/// Slowly restores the oldest head that must be restorable, which retention will delete next.
 async fn slow_restore(shared: SharedSimulation, rights: Rights, duration: Duration) {
     let Some(moment) = shared.get().promised().first().copied() else { return };
     let (process, started) = (storage::start_process(&shared, rights), Instant::now());
@@ -208,7 +210,8 @@ async fn slow_restore(shared: SharedSimulation, rights: Rights, duration: Durati
     }
 }
 
-/// Every moment that is promised is listed. The oldest, the newest and one more are restored, in no time.
+/// Checks that every head that must be restorable is listed. Also restores the oldest, the newest and a random head,
+/// without advancing simulated time.
 async fn check(shared: &SharedSimulation) {
     let promised = shared.get().promised();
     let (Some(oldest), Some(newest)) = (promised.first(), promised.last()) else { return };
@@ -254,7 +257,7 @@ fn cause_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, others: &
     }
 }
 
-/// Once all is well again, backups go on, and retention deletes.
+/// Checks that backups resume and expired objects are deleted after the faults stop.
 async fn check_recovery(shared: &SharedSimulation) {
     {
         let mut simulation = shared.get();
@@ -271,7 +274,7 @@ async fn check_recovery(shared: &SharedSimulation) {
     let sizes = [("snapshots", 7), ("expired", 4), ("chunks", 24), ("log", 70), ("readers", 0), ("writers", 2)];
     for (folder, most) in sizes {
         let found = simulation.storage.names(folder).len();
-        // batches from the future are kept until this machine's clock agrees
+        // Batches with a future log time are retained until the local clock catches up.
         let holds = found <= most || simulation.local_start_ms < simulation.ledger_start_ms;
         simulation.require(holds, || format!("{found} objects stay in {folder}"));
     }

@@ -1,7 +1,9 @@
-//! Readers pin the snapshot that they begin with, and retention keeps it and everything later.
+//! Snapshot pins. A reader pins the snapshot that it starts from, so that retention deletes neither that snapshot nor
+//! any later data.
 //!
-//! A pin is an empty object that its reader writes again and again. Its age is that of the storage's own clock, so the
-//! reader's does not matter. A reader that may not write has only the grace period of [`crate::retention`].
+//! A pin is an empty object that its reader rewrites periodically. Its age is measured by the storage's clock, so the
+//! reader's clock does not matter. A reader without write access is protected only by the grace period of
+//! [`crate::retention`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,12 +23,13 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// A pin expires this long after its last renewal: longer than a reader retries, and enough to start a failed restore again.
 pub(crate) const PIN_EXPIRY: Duration = Duration::from_secs(3600);
 
-/// Keeps a snapshot and the log after it. If it is dropped, it expires. The default one pins nothing.
+/// Protects a snapshot and the log after it from deletion. A pin that is dropped without being released expires later.
+/// The default value pins nothing.
 #[derive(Debug, Default)]
 pub struct SnapshotPin(Option<(Repository, String, Renewal)>);
 
 impl SnapshotPin {
-    /// Warns if the repository cannot be written.
+    /// Pins `snapshot` and renews the pin in the background. Only logs a warning if the repository cannot be written.
     pub(crate) async fn place(repository: &Repository, snapshot: &SnapshotName) -> Self {
         let repository = Repository { retry_timeout: CONTACT_TIMEOUT, ..repository.clone() };
         let name = format!("{}-{}", snapshot.path_in(READERS), next_u64(&OsEntropy));
@@ -53,7 +56,7 @@ impl SnapshotPin {
         Self(Some((repository, name, renewal)))
     }
 
-    /// Removes the pin. One that cannot be removed expires.
+    /// Removes the pin. If the removal fails, the pin expires later.
     pub async fn release(self) {
         if let Some((repository, name, renewal)) = self.0 {
             drop(renewal);
@@ -63,18 +66,18 @@ impl SnapshotPin {
 }
 
 impl Repository {
-    /// The snapshots that are being read. Expired pins are removed, and count this last time: if the
-    /// storage's clock has jumped, their readers store them again.
+    /// Returns the pinned snapshots. Expired pins are deleted but still count in this call, so that their readers can
+    /// renew them if the storage's clock has jumped.
     pub(crate) async fn pinned(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
         let (pins, mut pinned, mut expired) = (self.list(READERS).await?, BTreeSet::new(), Vec::new());
         if pins.is_empty() || !Guard::Pins.is_enabled() {
             return Ok(pinned);
         }
-        // without a claim, as on full storage, the storage's time is unknown and no pin expires
+        // Without a writer claim, for example on full storage, the storage's time is unknown and no pin expires.
         let now_ms = if self.claim.is_some() { Some(self.storage_time_ms().await?) } else { None };
         for pin in pins {
             let Some([batch, taken_ms, _reader]) = numbers(&pin) else { continue };
-            // a time in the future is that of a clock which has been corrected since
+            // Use the absolute difference, because a future timestamp comes from a clock that has since been corrected.
             if now_ms.is_some_and(|now_ms| {
                 Duration::from_millis(now_ms.abs_diff(pin.last_modified.timestamp_millis())) > PIN_EXPIRY
             }) {

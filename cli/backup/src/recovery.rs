@@ -1,4 +1,4 @@
-//! Makes one backup of a repository: a snapshot, and the log from there to a chosen moment.
+//! Point-in-time recovery: assembles a backup from a snapshot and the log up to a chosen target.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::readers::SnapshotPin;
 use crate::snapshots::{SnapshotName, chunk_name};
 use crate::{Repository, RepositoryFault};
 
-/// The moment up to which a ledger is restored.
+/// The point in time to which a ledger is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoveryTarget {
     /// The end of this batch.
@@ -47,7 +47,7 @@ impl FromStr for RecoveryTarget {
 }
 
 impl RecoveryTarget {
-    /// Where the head lies, seen from the target.
+    /// Compares `head` with the target. `Less` means that the head precedes the target.
     fn compare(self, head: &Head) -> std::cmp::Ordering {
         match self {
             Self::Batch(batch) => head.batch.cmp(&batch),
@@ -56,10 +56,7 @@ impl RecoveryTarget {
     }
 }
 
-/// The first and the last head of each range within which every moment can be restored.
-///
-/// # Errors
-/// If the storage fails.
+/// Returns the first and last head of each range within which every point in time can be restored.
 pub async fn restorable(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
     let (log, mut ranges) = (repository.log().await?, Vec::<(Head, Head)>::new());
     for snapshot in repository.snapshots().await? {
@@ -73,8 +70,9 @@ pub async fn restorable(repository: &Repository) -> Result<Vec<(Head, Head)>, Re
     Ok(ranges)
 }
 
-/// The backup that ends at the target, or with the newest batch. It begins with the newest snapshot before that, or
-/// with the one of the batch `from`. It has to be read outside of the runtime's threads, while the pin is held.
+/// Assembles the backup that ends at `target`, or at the newest batch. It starts from the newest snapshot before the
+/// target, or from the snapshot of batch `from`. Read the backup off the runtime's threads, while holding the returned
+/// pin.
 ///
 /// # Errors
 /// If the storage fails, or the repository does not cover the target.
@@ -84,7 +82,8 @@ pub async fn recover(
     from: Option<u64>,
 ) -> Result<(Backup, SnapshotPin), RepositoryFault> {
     let (recovery, pin) = plan(repository, target, from).await?;
-    // a restore needs none, and may have nowhere to make it
+    // The scratch directory is optional, because a restore does not need it and may have no writable temporary
+    // directory.
     let scratch = ScratchDirectory::below(&std::env::temp_dir()).ok();
     let path = scratch.as_ref().map_or_else(std::env::temp_dir, |scratch| scratch.path().join("verify"));
     let manifest = recovery.manifest.clone();
@@ -92,7 +91,7 @@ pub async fn recover(
     Ok((Backup::of_source(manifest, Arc::new(source), path), pin))
 }
 
-/// Chooses what [`recover`] reads, and pins it.
+/// Selects the snapshot and log objects that [`recover`] reads, and pins the snapshot.
 pub(crate) async fn plan(
     repository: Repository,
     target: Option<RecoveryTarget>,
@@ -113,7 +112,7 @@ pub(crate) async fn plan(
             Some(RecoveryTarget::Time(millis)) => {
                 let end = repository.end_of(&objects).await?.map_or(*manifest.head(), |end| end.head);
                 let was_idle = snapshots.iter().any(|later| later.batch == end.batch && later.taken_ms >= millis);
-                // if the end is damaged, rolling forward says so
+                // If the last object is corrupt, the roll-forward reports that error instead.
                 end.batch == reached && end.log_time.unix_millis() < millis && !was_idle
             }
         };
@@ -124,7 +123,8 @@ pub(crate) async fn plan(
         }
         let pin = SnapshotPin::place(&repository, snapshot).await;
         let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, objects };
-        // retention removes a manifest and then looks for pins, so one of the two sees the other
+        // Check again after pinning. Retention removes a manifest before it looks for pins, so either retention sees
+        // this pin or this check sees the removal.
         recovery.require_kept().await?;
         return Ok((recovery, pin));
     }
@@ -151,7 +151,7 @@ impl RecoveryPlan {
         self.explained(self.repository.log_object(range).await).await
     }
 
-    /// Tells an object that retention has deleted from one that is damaged.
+    /// Replaces a corruption error with a more accurate error if retention has deleted the snapshot.
     async fn explained<T>(&self, read: Result<T, RepositoryFault>) -> Result<T, RepositoryFault> {
         if matches!(read, Err(RepositoryFault::ObjectDamaged(_))) {
             self.require_kept().await?;
@@ -209,7 +209,8 @@ impl BackupSource for RecoverySource {
             let redo_attestations = || object.attestations.iter().try_for_each(|it| state.redo_attestation(it.clone()));
             for record in records {
                 if record.change.is_some() {
-                    // the change may remove a prover, whose verdicts would be refused afterwards
+                    // Replay the attestations first, because the change may remove a prover, whose verdicts would then
+                    // be refused.
                     redo_attestations()?;
                 }
                 state.redo(record)?;

@@ -1,25 +1,25 @@
-//! Bugs that can be planted in production code, to test the checks: a check must find each of them.
+//! Bugs that can be injected into production code to verify that the tests detect each of them.
 //!
-//! Production code asks [`is_planted`] at each place that could go wrong. Without the feature `planted` the answer is `false`
-//! at compile time, so the build contains no trace of the bug. The released binary refuses to be built with the feature. With
-//! it, each thread has at most one bug at a time. A simulated cluster runs in one thread, so parallel clusters can have
-//! different bugs.
+//! Production code calls [`is_injected`] at each injection point. Without the feature `injected-bugs`, the result is
+//! `false` at compile time, so the build contains no trace of the bug. The release binary does not compile with the
+//! feature. With the feature, each thread has at most one injected bug at a time. A simulated cluster runs in one
+//! thread, so parallel clusters can have different bugs.
 
 use std::fmt;
 
-/// Whether flaws can be planted in this build.
+/// Whether this build supports bug injection.
 pub const COMPILED: bool = cfg!(feature = "planted");
 
 macro_rules! flaws {
     ($($(#[doc = $doc:literal])+ $name:ident;)+) => {
-        /// A bug that can be planted.
+        /// A bug that a test can inject into production code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Flaw {
             $($(#[doc = $doc])+ $name,)+
         }
 
         impl Flaw {
-            /// Every bug that can be planted.
+            /// Every bug that can be injected.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
             /// A description of the bug in one sentence.
@@ -32,73 +32,74 @@ macro_rules! flaws {
 }
 
 flaws! {
-    /// Appended entries are reported as durable when they are queued.
+    /// Appended log entries are reported as durable as soon as they are queued, before they are synced.
     AppendBeforeSync;
-    /// A vote is given when it is queued.
+    /// A node grants a vote before the vote is synced to disk.
     VoteBeforeSync;
     /// A truncation of the log is acknowledged as soon as it is queued.
     TruncationBeforeSync;
-    /// A failed sync of the log is taken for a successful one.
+    /// A failed sync of the log is treated as successful.
     SyncErrorSwallowed;
-    /// A snapshot is said to be made before it is, and the log is purged behind it, whatever the state could restart from.
+    /// A snapshot is reported as complete too early, so the log is purged of entries that the state still needs for a
+    /// restart.
     PurgeBeforeFlush;
-    /// A snapshot older than the state is installed over it.
+    /// A node installs a snapshot that is older than its current state.
     OldSnapshotInstalled;
-    /// Linearizable reads believe the node that answers, whoever leads.
+    /// A node serves linearizable reads without confirming the leader with a majority.
     ReadWithoutMajority;
-    /// Reads do not wait until the replica is as fresh as was asked for.
+    /// Reads do not wait until the replica has reached the requested freshness.
     ReadWithoutWaiting;
-    /// The position in the log is written before the changes that it reflects.
+    /// The applied log position is written to disk before the state changes that it covers.
     FlushInTwoSteps;
-    /// After a restart, the filter of stored ids says that the store has none.
+    /// After a restart, the filter of stored ids is empty, so stored ids are reported as absent.
     KeyFilterStartsEmpty;
     /// A stored history filter is loaded although the tables have changed since it was written.
     StaleFilterLoaded;
-    /// A query combines rows that it read before a flush with the overlays after it.
+    /// A query combines rows from before a flush with in-memory overlays from after the flush.
     QueryIgnoresFlush;
     /// A subscriber is not notified of a batch that concerns it while an earlier notification is pending.
     SubscriberSkipsBatch;
     /// A bundle that was prepared ahead is applied although the validator set has changed since.
     PreparedUnderOldValidators;
-    /// Prefetched inputs are used although later changes have left memory.
+    /// Prefetched inputs are used although later changes have since been evicted from memory.
     StalePrefetchUsed;
     /// Effects that were computed during replication are used for another entry, or after the state has changed.
     StalePrecomputedEffects;
     /// A transaction that was sequenced before is sequenced again.
     NoDeduplication;
-    /// Within a batch, inputs are judged by the state before it.
+    /// Inputs are validated against the state before the batch, ignoring earlier transactions in the same batch.
     StaleInputs;
     /// An allocation that was returned or settled is not consumed.
     AllocationStays;
-    /// Terms settle as often as somebody settles them.
+    /// The same terms can settle more than once.
     TermsSettleAgain;
     /// A reference of an earlier batch can be used again.
     ReferenceUsedAgain;
-    /// A reference is forgotten when its batch is pruned.
+    /// A used reference is pruned together with its batch, so it can be used again.
     ReferenceForgottenWithHistory;
-    /// Where a member of a group is rejected, those before it stay committed.
+    /// When a transaction of an atomic group is rejected, the group's earlier transactions stay committed.
     HalfAGroup;
-    /// Log time is what the leader's clock says, also where that runs backwards.
+    /// Log time follows the leader's clock even when that clock runs backwards.
     LogTimeRunsBack;
-    /// From the fiftieth batch on, log time stands still.
+    /// Log time stops advancing at the fiftieth batch.
     LogTimeStandsStill;
-    /// Log time is the leader's own clock, however far that is from the others'.
+    /// Log time follows the leader's clock, however far that clock is from those of the other nodes.
     OneClockBelieved;
-    /// A replica's outcomes come in an order of chance.
+    /// A replica produces outcomes in a random order.
     OutcomesByChance;
-    /// Certificates are believed without their signatures.
+    /// Validator certificates are accepted without verifying their signatures.
     CertificateUnchecked;
     /// Signatures of transactions are not verified.
     SignatureUnchecked;
-    /// Verdicts are those on the transactions before.
+    /// Validation verdicts are shifted, so that each transaction gets the verdict of the previous transaction.
     VerdictsShifted;
-    /// A gateway that does not know an outcome in time says that nothing happened.
+    /// A gateway that times out waiting for an outcome reports that the submission had no effect.
     UnknownIsRefused;
-    /// Certificates are believed that were made under an earlier set of validators.
+    /// Certificates that were issued under an earlier validator set are accepted.
     OldEpochAccepted;
-    /// Whether something has expired is judged by the clock of the machine that asks.
+    /// Expiry is checked against the local clock instead of log time.
     ExpiryByLocalClock;
-    /// An attestation is kept whether or not it continues its prover's last one.
+    /// An attestation is stored even if it does not chain to its prover's previous attestation.
     AttestationLinkUnchecked;
     /// Pruning deletes batches that the required provers have not attested.
     UnattestedPruned;
@@ -114,101 +115,103 @@ flaws! {
     AttestedWithoutCheckpoint;
     /// A prover stops at a pruned batch without checking whether an attestation has committed since it started.
     LateAttestationIgnored;
-    /// A learner takes the place of another voter in one step, without the majorities of both.
+    /// A learner replaces a voter in one step, without majorities in both the old and the new membership.
     MembersInOneStep;
-    /// A restarted node takes all of its log into its state, and writes it out, whatever a majority has synced.
+    /// A restarted node applies and persists its whole log, including entries that no majority has synced.
     StatePastLog;
-    /// The dependency analysis links nobody: transactions that change the same output are resolved apart.
+    /// The dependency analysis finds no conflicts, so transactions that change the same output are resolved
+    /// independently.
     ConflictsUnlinked;
-    /// A disk is believed although a start of its member did not happen on it.
+    /// A rolled-back disk is accepted although it has no record of one of the member's starts.
     StartsUnchecked;
-    /// A disk is believed although it lacks entries that its member has acknowledged.
+    /// A rolled-back disk is accepted although it is missing entries that the member has acknowledged.
     AcknowledgedUnchecked;
-    /// A restored cluster keeps the incarnation of the old one.
+    /// A restored cluster reuses the incarnation of the original cluster.
     IncarnationKept;
-    /// Messages between nodes are taken whichever node they are for, and whichever node answers them.
+    /// Messages between nodes are accepted without checking the id of the addressed or the responding node.
     AddresseeUnchecked;
-    /// Messages between nodes are taken whichever ledger and incarnation they are from.
+    /// Messages between nodes are accepted from any ledger and any incarnation.
     ClusterUnchecked;
-    /// Messages of a removed node are taken, and it is never told.
+    /// Messages from a removed node are accepted, and the node is never notified of its removal.
     RemovedUnchecked;
-    /// A node with an empty log votes for whoever asks.
+    /// A node with an empty log votes for any candidate.
     EmptyNodeVotes;
-    /// A new start of a member is believed while another process still answers as that member.
+    /// A newly started process is accepted as a member while another process still responds as that member.
     SecondCopyUnchecked;
-    /// A node that was told that its disk is not the member's forgets it at its next start.
+    /// A node whose disk was rejected by its peers loses the record of that exclusion when it restarts.
     ExclusionForgotten;
     /// Replicas compare heads only at one batch, and only when a batch is new.
     HeadsComparedAtOneBatch;
-    /// A desk takes each spelling of a reference for a new one.
+    /// A desk treats different spellings of one reference as different references.
     SpellingsDiffer;
-    /// A desk reads a number without a point in whole units, also if its asset has moved in minor units.
+    /// A desk reads an amount without a decimal point as whole units, even if the asset has been used in minor units.
     DecimalsRescale;
-    /// The items of a request do not wait for earlier ones with their reference.
+    /// The items of a request do not wait for earlier items that have the same reference.
     ItemsOvertake;
-    /// The dry run of a file carries its lines out.
+    /// A dry run of a trade file executes the file's lines.
     DryRunSettles;
-    /// A desk says that an instruction without an outcome has had no effect.
+    /// A desk reports that an instruction had no effect although its outcome is unknown.
     UnknownHasNoEffect;
-    /// A hold is answered with `not due`, and its proposal stays open.
+    /// A desk responds to a hold with `not due`, and leaves the instruction's proposal open.
     HoldLeavesProposal;
     /// A desk's swap leaves the counterparty's reference unused.
     SwapHasOneReference;
-    /// A node takes a pass without verifying its signature.
+    /// A node accepts a read credential without verifying its signature.
     PassUnverified;
-    /// A private ledger tells everybody with a pass what has become of any terms.
+    /// A private ledger reveals the status of any terms to any caller that has a read credential.
     OthersTermsShown;
-    /// On a private ledger, updates have the outcome records of all parties.
+    /// On a private ledger, updates include the outcome records of all parties.
     OthersRecordsShown;
     /// On a private ledger, a strategy puts settlements with different counterparties into one transaction.
     CounterpartiesMixed;
     /// On a private ledger, a desk pays straight from a shard, whose size the counterparty sees.
     BalanceShown;
-    /// A desk lists all its settlements for a caller that is confined to some parties.
+    /// A desk lists all its settlements for a caller that has a party-scoped token.
     ConfinementIgnored;
-    /// A desk answers from its journal without asking the ledger how far that is.
+    /// A desk responds from its journal without checking that the journal has caught up with the ledger.
     JournalTakenAsCurrent;
-    /// A desk takes a restored ledger for the one that its journal has followed.
+    /// A desk does not detect that the ledger that its journal follows has been restored.
     RestoreUnnoticed;
-    /// A reader's position is taken whichever history it belongs to.
+    /// A reader's cursor is accepted even if it belongs to a different history.
     PositionOfAnyHistory;
-    /// Events go on across a gap of the journal without a word.
+    /// The event feed continues across a gap in the journal without reporting the gap.
     GapUntold;
-    /// After a gap, open proposals are not taken from the ledger's state.
+    /// After a gap in a desk's journal, open proposals are not reloaded from the ledger's state.
     OldProposalsUnlisted;
-    /// Balances leave out what open proposals lock.
+    /// Balances omit the funds that are locked in open proposals.
     LockedFundsUncounted;
-    /// A party signs a swap without checking what it gets.
+    /// A party signs a swap without checking the amounts that it receives.
     SwapNetUnchecked;
-    /// A party that has signed a swap gives it up, and releases its claims, while the other party can still submit it.
+    /// A party abandons a swap that it has signed, and releases the reserved funds, while the counterparty can still
+    /// submit the swap.
     AcceptanceGivenUp;
-    /// A change of the configuration without signatures takes effect on a ledger that has governors.
+    /// An unsigned configuration change takes effect on a governed ledger.
     UnsignedChangeApplied;
     /// The signature of one governor is enough, however many are required.
     OneGovernorSuffices;
     /// A signed change takes effect in any epoch.
     ChangeOfAnyEpoch;
-    /// Replicas apply changes of the members that the governors have not signed.
+    /// Replicas apply membership changes that the governors have not signed.
     VotersUnchecked;
-    /// A restored ledger goes on without its governors' approval.
+    /// A restored ledger resumes without its governors' approval.
     RestoreUnapproved;
-    /// A snapshot is installed on its sender's word alone.
+    /// A snapshot is installed although no other node has co-signed it.
     SnapshotUnvouched;
-    /// A kept instruction settles before its date.
+    /// A queued instruction settles before its date.
     SettledBeforeDate;
     /// A hold or a cancellation is confirmed while the instruction is settling.
     StopAnsweredAtOnce;
     /// The author of an instruction approves it.
     AuthorApproves;
-    /// A desk records no stop on the ledger.
+    /// A desk does not record holds and cancellations on the ledger.
     StopStaysLocal;
-    /// An immediate instruction is not checked against the stops on the ledger.
+    /// An immediate instruction is not checked against the holds and cancellations recorded on the ledger.
     ImmediateIgnoresStop;
-    /// A desk checks for stops without catching up with the ledger.
+    /// A desk checks for holds and cancellations without first catching up with the ledger.
     CatchUpSkipped;
-    /// A stop is acknowledged before the other desks' read leases have expired.
+    /// A hold or cancellation is acknowledged before the other desks' read leases have expired.
     LeaseNotAwaited;
-    /// A hold that repeats an existing one writes no marker.
+    /// A repeated hold writes no marker to the ledger.
     RepeatedHoldUnmarked;
     /// A queued file's hold only withdraws the offer that another desk has made.
     FileHoldStaysLocal;
@@ -228,7 +231,7 @@ flaws! {
     ChangeWithoutEvent;
     /// The SDK reads a balance's cursor before the balance.
     BalanceCursorReadFirst;
-    /// An instruction is queued and stopped while an immediate one with its reference is in flight.
+    /// An instruction is queued and stopped while an immediate instruction with the same reference is in flight.
     InFlightPaymentIgnored;
     /// An approval without a version covers an amendment that the approver has not seen.
     UnseenAmendmentApproved;
@@ -244,19 +247,19 @@ flaws! {
     SettingsNotMirrored;
     /// Cancellations are not recorded again after the ledger is restored.
     StopsNotRepublished;
-    /// A settlement despite a stop is not reported.
+    /// An instruction that settled despite a hold or cancellation is not reported.
     ExceptionUnreported;
-    /// Trades match however much their cash differs.
+    /// Trades match regardless of the difference between their cash amounts.
     ToleranceUnlimited;
-    /// Each offer of a kept trade has terms of its own, so that the trade can settle twice.
+    /// Each offer for a queued trade has different terms, so the trade can settle twice.
     OfferHasOwnTerms;
-    /// Funds that arrive wake no instruction.
+    /// Incoming funds do not wake the instructions that are waiting for them.
     ArrivalUnnoticed;
-    /// Small settlements use the funds that a large one waits for.
+    /// Small settlements use the funds that a large settlement is waiting for.
     LargeOnesStarve;
     /// A party signs a netted transaction without checking its net change.
     NettingUnchecked;
-    /// A statement lacks the movements that have no reference.
+    /// A statement omits the movements that have no reference.
     StatementLacksMovements;
     /// A read that hits corruption fails without reporting it.
     CorruptReadUnreported;
@@ -274,11 +277,11 @@ flaws! {
     RepairsOverlap;
     /// A node stops for a repair before it has found a source.
     RepairWithoutSource;
-    /// A heartbeat times out when the next one is due, however far away its receiver is.
+    /// The heartbeat timeout equals the heartbeat interval, regardless of the network latency to the receiver.
     HeartbeatTimeoutIsInterval;
-    /// A gateway keeps as few bundles in flight across sites as within one.
+    /// A gateway does not raise its limit on in-flight bundles to allow for the latency between sites.
     WindowIgnoresDelay;
-    /// Leadership returns to a preferred node as soon as that answers.
+    /// Leadership returns to a preferred node as soon as that node responds.
     PreferenceWithoutDelay;
     /// A receipt waits for the signature of every member.
     ReceiptWaitsForAll;
@@ -294,13 +297,13 @@ flaws! {
     SuccessorUnchecked;
     /// A failed leadership transfer is retried without a back-off.
     TransferWithoutBackoff;
-    /// A leader stays although work waits that another voter could commit.
+    /// A stalled leader does not step down although another voter could commit the pending work.
     StalledLeaderStays;
-    /// A node that has given way takes the lead back while its fault lasts.
+    /// A node that has stepped down becomes the leader again while it is still faulty.
     FailedLeaderReturns;
-    /// A stalled leader gives way without evidence that another voter would do better.
+    /// A stalled leader steps down without evidence that another voter would do better.
     SharedFaultDeposesLeader;
-    /// A call or stream times out although its data is moving.
+    /// A call or stream times out although it is still transferring data.
     TimeoutIgnoresProgress;
     /// A gateway proposes a bundle again while the same leader still has it.
     BundleProposedAgain;
@@ -310,17 +313,17 @@ flaws! {
     PauseSilencesLeader;
     /// A repair accepts a state that is older than the start of the log.
     RepairFromStaleSource;
-    /// A repair leaves log entries in place that conflict with the new state.
+    /// A repair retains log entries that conflict with the new state.
     RepairKeepsConflictingLog;
     /// A repair drops the log entries after the new state, even if they agree with it.
     RepairDropsLogTail;
-    /// A repair replaces the vote by that of the new state's leader, even if that is lower.
+    /// A repair replaces the node's Raft vote with the vote of the new state's leader, even if that vote is lower.
     RepairLowersVote;
     /// A repair fetches a state without the check for a rolled-back log.
     RepairHidesRollback;
     /// Under governors, a repair accepts the state of a single member.
     RepairFromOneMember;
-    /// A node believes any single peer that says it was removed.
+    /// A node accepts a single peer's claim that the node has been removed.
     RemovalOnOneClaim;
     /// A node with a different history can be added to the membership.
     JoinUnchecked;
@@ -356,7 +359,7 @@ flaws! {
     RecoveryReplayed;
     /// A recovery completes before its delay has elapsed.
     RecoveryDelayIgnored;
-    /// A leap of log time counts fully towards a recovery delay.
+    /// A forward jump in log time counts fully towards a recovery delay.
     LeapCompletesRecovery;
     /// A vetoed recovery stays pending.
     VetoIgnored;
@@ -386,21 +389,22 @@ impl fmt::Display for Flaw {
 mod planted {
     use super::Flaw;
 
-    /// Whether this bug is planted in the running thread.
+    /// Returns whether the bug is injected in the current thread.
     #[inline]
     #[must_use]
     pub const fn is_planted(_flaw: Flaw) -> bool {
         false
     }
 
-    /// A pseudo-random choice, for bugs that depend on chance.
+    /// Returns a pseudo-random Boolean, for injected bugs that behave randomly. Always `false` in this build.
     #[inline]
     #[must_use]
     pub const fn toss() -> bool {
         false
     }
 
-    /// A wrong local clock's reading at this log time, both in milliseconds. Without planted bugs it equals the log time.
+    /// Returns the reading of a skewed local clock at `log_time`, both in milliseconds. Without bug injection, the
+    /// reading equals `log_time`.
     #[inline]
     #[must_use]
     pub const fn local_clock(log_time: u64) -> u64 {
@@ -419,11 +423,12 @@ mod planted {
 
     thread_local! {
         static PLANTED: Cell<Option<Flaw>> = const { Cell::new(None) };
-        /// The state of the pseudo-random sequence. Planting a bug resets it, so that each seed repeats exactly.
+        /// The state of the pseudo-random generator. Injecting a bug resets the state, so that each seed replays
+        /// exactly.
         static RANDOM_STATE: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// The next of a fixed sequence of numbers (SplitMix64).
+    /// Returns the next number of a deterministic pseudo-random sequence (SplitMix64).
     fn draw() -> u64 {
         let state = RANDOM_STATE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         RANDOM_STATE.set(state);
@@ -432,27 +437,27 @@ mod planted {
         mixed ^ (mixed >> 31)
     }
 
-    /// Whether this bug is planted in the running thread.
+    /// Returns whether the bug is injected in the current thread.
     #[must_use]
     pub fn is_planted(flaw: Flaw) -> bool {
         PLANTED.get() == Some(flaw)
     }
 
-    /// A pseudo-random choice, for bugs that depend on chance.
+    /// Returns a pseudo-random Boolean, for injected bugs that behave randomly.
     #[must_use]
     pub fn toss() -> bool {
         draw().is_multiple_of(2)
     }
 
-    /// A wrong local clock's reading at this log time, both in milliseconds. The error is pseudo-random, because the code that
-    /// applies entries has no clock.
+    /// Returns the reading of a skewed local clock at `log_time`, both in milliseconds. The skew is pseudo-random,
+    /// because the code that applies entries has no clock.
     #[must_use]
     pub fn local_clock(log_time: u64) -> u64 {
         let error = draw() % (2 * LOCAL_CLOCK_ERROR_MS_MAX + 1);
         log_time.saturating_add(error).saturating_sub(LOCAL_CLOCK_ERROR_MS_MAX)
     }
 
-    /// Plants a bug in this thread, in place of the one before. `None` removes it.
+    /// Injects a bug in the current thread, replacing any previous bug. `None` disables injection.
     pub fn plant(flaw: Option<Flaw>) {
         PLANTED.set(flaw);
         RANDOM_STATE.set(0);

@@ -1,4 +1,5 @@
-//! Views of a ledger's settings and of the changes that its governors sign, and what a change does in words.
+//! JSON views of a ledger's settings and of the changes that its governors sign, with readable descriptions of the
+//! changes.
 
 use ledger::Party;
 use ledger::governance::{GovernanceStatus, GovernedChange, GovernedSettings, Quorum, SignedChange};
@@ -53,7 +54,7 @@ pub struct GovernedSettingsView {
     prunes_unattested: bool,
     /// Whether pruning retains batches until the archive has stored them.
     waits_for_archive: bool,
-    /// The batches that attestation and pruning may pass without proofs.
+    /// The unproved batches that have been acknowledged, and therefore do not block attestation or pruning.
     acknowledged_gaps: Vec<crate::proofs::BatchRangeView>,
     /// The minimum number of keys that an attacker must steal to move funds without the owner's key.
     stolen_keys_needed: u16,
@@ -159,8 +160,8 @@ pub struct SubmittedChangeView {
     pub done: String,
 }
 
-/// Every difference that a change makes, as phrases such as `adds validator KEY`. Change files contain them, so other wording
-/// needs a new version of those files.
+/// Describes each effect of a change with a phrase such as `adds validator KEY`. Change files contain these phrases, so
+/// changing the wording requires a new version of the file format.
 #[must_use]
 pub fn effects(change: &GovernedChange) -> Vec<String> {
     let GovernedChange { before, after, restored, .. } = change;
@@ -213,7 +214,7 @@ fn quorum_effects(role: &str, counted: &str, before: &Quorum, after: &Quorum) ->
     removed.chain(added).chain(required).collect()
 }
 
-/// A period of keeping, exactly, as it follows the word "for": `400 days`, `1 day 12 hours`, `ever`.
+/// Formats a retention period without rounding, for use after the word "for": `400 days`, `1 day 12 hours` or `ever`.
 #[must_use]
 pub fn period(keep_ms: Option<u64>) -> String {
     const UNITS: [(&str, u64); 5] =

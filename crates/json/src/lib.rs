@@ -3,7 +3,7 @@
 //! Identifiers are hexadecimal strings. Quantities are strings as well, because they are 128-bit integers, which JSON readers
 //! would round. Times are milliseconds since 1970. Anything that can be verified includes its canonical bytes.
 //!
-//! Deliberately absent: routes, and reading JSON.
+//! This crate deliberately contains no HTTP routes and no JSON parsing.
 
 pub mod outcomes;
 pub mod outputs;
@@ -26,7 +26,7 @@ use serde_json::Value;
 
 pub use rest::{effect_name as effect, family_name as family, retry_name as retry};
 
-/// A view as JSON, with its fields in alphabetical order.
+/// Serialises a view to a JSON value, with its fields in alphabetical order.
 ///
 /// # Panics
 /// If the view has a map whose keys are not strings.
@@ -58,45 +58,45 @@ macro_rules! to_json {
 }
 
 to_json! {
-    /// A head as routes and commands print it.
+    /// Converts a ledger head to JSON.
     head: Head => outcomes::HeadView;
-    /// The record of a transaction in the ledger.
+    /// Converts a transaction's outcome record to JSON.
     record: OutcomeRecord => outcomes::RecordView;
-    /// A rejection with its number, evidence and advice.
+    /// Converts a rejection to JSON, with its error code, evidence and advice.
     rejection: Rejection => outcomes::RejectionView;
-    /// A receipt, with everything that is needed to verify it.
+    /// Converts a receipt to JSON, with all the data needed to verify it.
     receipt: Receipt => receipts::ReceiptView;
-    /// The status of a transaction.
+    /// Converts a transaction's status to JSON.
     transaction_status: TransactionStatus => outcomes::TransactionView;
-    /// Terms as routes and commands print them.
+    /// Converts settlement terms to JSON.
     terms: Terms => outputs::TermsView;
-    /// Something that a transaction did.
+    /// Converts a settlement event to JSON.
     event: SettlementEvent => outputs::EventView;
-    /// A problem in the format of RFC 9457.
+    /// Converts an error response to JSON in the format of RFC 9457.
     problem: Problem => ProblemDetails;
-    /// An entry of the error catalogue.
+    /// Converts an entry of the error catalogue to JSON.
     catalogue_entry: CatalogueEntry => CatalogueView;
-    /// A member of the cluster.
+    /// Converts a cluster member to JSON.
     member: wire::Member => members::MemberView;
-    /// The validator set, and what the node knows about each validator.
+    /// Converts the validator set to JSON, with each validator's status as seen by the node.
     validators: wire::ValidatorSetInfo => members::ValidatorSetView;
-    /// The status of a node.
+    /// Converts a node's status to JSON.
     node_status: wire::NodeStatus => members::NodeStatusView;
 }
 
-/// Terms with the allocations locked to them. `log_time` decides whether they have expired.
+/// Converts a proposal (terms and their allocations) to JSON. Expiry is evaluated at `log_time`.
 #[must_use]
 pub fn proposal(proposal: &Proposal, log_time: LogTime) -> Value {
     value(outputs::ProposalView::at(proposal, log_time))
 }
 
-/// A receipt with its transaction, whose events show what it did and under which references.
+/// Converts a receipt to JSON, including the encoded transaction and its events and references.
 #[must_use]
 pub fn receipt_with(receipt: &Receipt, transaction: Option<&[u8]>) -> Value {
     value(receipts::ReceiptView::from(receipt).with(receipt, transaction))
 }
 
-/// An attestation with its number.
+/// Converts an attestation and its sequence number to JSON.
 #[must_use]
 pub fn attestation(number: u64, attestation: &Attestation) -> Value {
     value(proofs::AttestationView::numbered(number, attestation))

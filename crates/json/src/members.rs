@@ -186,7 +186,8 @@ pub struct NodeStatusView {
     keep_history_ms: Option<u64>,
     /// The reference retention period. References are retained at least as long as history. Absent if unlimited.
     keep_references_ms: Option<u64>,
-    /// References from earlier batches have been pruned and can settle again. Absent if none has been pruned.
+    /// References from batches before this batch have been pruned and can settle again. Absent if no reference has been
+    /// pruned.
     references_forgotten_before_batch: Option<u64>,
     /// All references used after this log time are retained.
     references_forgotten_until_ms: Option<u64>,
@@ -199,9 +200,10 @@ pub struct NodeStatusView {
     incarnation_first_batch: Option<u64>,
     /// Whether each party can read only its own data.
     private: bool,
-    /// Whether a restore holds the cluster closed until `admin resume`.
+    /// Whether the cluster was restored and remains closed to clients until an operator runs `admin resume`.
     restore_held: bool,
-    /// At most 100 of the parties that are blocked until the policy changes that a restore undid have committed again.
+    /// Parties that are blocked because a restore undid their policy changes, until those changes commit again. Lists
+    /// at most 100.
     blocked_parties: Vec<String>,
     /// Problems that need an operator's attention.
     warnings: Vec<String>,
@@ -228,18 +230,18 @@ struct RoundTripView {
 struct IntegrityView {
     /// Corruption that has not been repaired.
     findings: Vec<String>,
-    /// The number of findings since the warning was last cleared, including those that are resolved.
+    /// The number of corruption findings since the warning was last cleared, including resolved findings.
     incidents: u64,
     /// The number of repairs since the warning was last cleared.
     repairs: u64,
     last_finding: Option<String>,
     repairing: bool,
-    /// The time since the last complete scrub pass ended. Absent before the first.
+    /// The time since the last complete scrub ended. Absent if no scrub has completed.
     last_scrub_age_ms: Option<u64>,
-    /// The progress of the running pass, or the size of the last one.
+    /// The number of bytes verified by the running scrub, or by the last scrub if none is running.
     scrubbed_bytes: u64,
     scrub_total_bytes: u64,
-    /// Why the last pass could not be completed.
+    /// The error that prevented the last scrub from completing.
     scrub_error: Option<String>,
 }
 
@@ -319,7 +321,7 @@ impl From<&wire::NodeStatus> for NodeStatusView {
     }
 }
 
-/// Node numbers start at 1; 0 means none.
+/// Converts 0, which means "absent" on the wire, to `None`. Node ids start at 1.
 fn unless_zero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }

@@ -143,7 +143,7 @@ pub struct TransactionView {
     record: Option<RecordView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     batch: Option<u64>,
-    /// Applies if there is no record. Transactions that expired by this time may have been pruned.
+    /// Transactions that expired by this time may have been pruned. Present only if `record` is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     forgotten_until_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -148,7 +148,7 @@ pub struct ProposalView {
 }
 
 impl ProposalView {
-    /// `log_time` decides whether the terms have expired.
+    /// Creates the view of a proposal, evaluating its expiry at `log_time`.
     #[must_use]
     pub fn at(proposal: &Proposal, log_time: LogTime) -> Self {
         Self {
@@ -170,7 +170,7 @@ pub struct ProposalsView {
 }
 
 impl ProposalsView {
-    /// `log_time` decides which terms have expired.
+    /// Creates the view of a page of proposals, evaluating their expiry at `log_time`.
     #[must_use]
     pub fn at(page: &Proposals, log_time: LogTime) -> Self {
         Self {
@@ -198,7 +198,8 @@ pub struct TermsStatusView {
 }
 
 impl TermsStatusView {
-    /// `known` holds the legs, if the terms are open or settled.
+    /// Creates the view of the status of the terms `id` at `log_time`. `proposal` supplies the legs if the terms are
+    /// open or settled.
     #[must_use]
     pub fn at(id: &TermsId, found: &Proposals, known: Option<&Proposal>, log_time: LogTime) -> Self {
         let (status, ended_by) = found.terms_status(log_time).parts();
@@ -270,7 +271,7 @@ pub struct DescriptionView {
 }
 
 impl DescriptionView {
-    /// The view of an asset that has a description.
+    /// Creates the view of an asset's description, or returns `None` if the asset has no description.
     #[must_use]
     pub fn of(status: &AssetStatus) -> Option<Self> {
         let is_known = status.undescribed_use != UndescribedUse::Unknown;
@@ -313,7 +314,7 @@ pub struct UpdateView {
 }
 
 impl UpdateView {
-    /// A batch with those of its events that have a reference.
+    /// Creates the view of a batch's update. `events` are the batch's events that have a reference.
     #[must_use]
     pub fn new(update: &Update, events: &[SettlementEvent]) -> Self {
         Self {

@@ -15,7 +15,7 @@ use crate::{canonical, texts, views};
 #[schema(as = KeyQuorum)]
 pub struct KeyQuorumView {
     threshold: u8,
-    /// Each is `ed25519:` or `p256:`, followed by the key in hexadecimal.
+    /// The public keys, each written as `ed25519:` or `p256:` followed by the key in hexadecimal.
     keys: Vec<String>,
 }
 
@@ -58,7 +58,7 @@ pub struct PendingRecoveryView {
     attempt: u64,
     policy: PolicyView,
     started_at_ms: u64,
-    /// The remaining delay as of the head.
+    /// The time until the recovery can complete, as of the returned head.
     remaining_ms: u64,
 }
 
@@ -70,7 +70,7 @@ pub struct PolicyStatusView {
     head: HeadView,
     /// The number of the party's policy changes.
     revision: u64,
-    /// The version, a hyphen and the hash.
+    /// The id of the current policy: its version, a hyphen and its hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     policy_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,7 +83,8 @@ pub struct PolicyStatusView {
 }
 
 impl PolicyStatusView {
-    /// The view of a party's state at a head, at which the recovery clock shows `clock_ms`.
+    /// Creates the view of a party's policy state at `head`. `clock_ms` is the value of the recovery clock at that
+    /// head.
     #[must_use]
     pub fn new(party: &Party, state: Option<&PolicyState>, head: &Head, clock_ms: u64) -> Self {
         let pending_recovery = state.and_then(|state| {
@@ -116,7 +117,7 @@ pub struct PolicyChangeView {
     /// The id of the policy to which the change applies; absent for the first policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     previous: Option<String>,
-    /// The number of the recovery.
+    /// The number of the recovery attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -183,7 +184,7 @@ pub struct PolicyChangesView {
 }
 
 impl PolicyChangesView {
-    /// The page with these records.
+    /// Creates a page of policy changes from `records`.
     #[must_use]
     pub fn new(records: &[PolicyRecord], has_more: bool) -> Self {
         Self { changes: views(records), next: records.last().filter(|_| has_more).map(|last| last.state.revision) }
@@ -195,7 +196,7 @@ impl PolicyChangesView {
 #[schema(as = PartyAuthorization)]
 pub struct AuthorizationView {
     party: String,
-    /// Absent if the founding key signed.
+    /// The id of the policy under which the keys signed. Absent if the founding key signed.
     #[serde(skip_serializing_if = "Option::is_none")]
     policy_id: Option<String>,
     keys: Vec<String>,

@@ -113,7 +113,7 @@ pub struct AttestationView {
 }
 
 impl AttestationView {
-    /// An attestation with its number in the log.
+    /// Creates the view of an attestation with the given sequence number.
     #[must_use]
     pub fn numbered(number: u64, attestation: &Attestation) -> Self {
         let Attestation { findings, prover, .. } = attestation;
@@ -224,14 +224,14 @@ pub struct BatchRangeView {
     last_batch: u64,
 }
 
-/// The ranges of a set of batches.
+/// Converts a set of batches to a list of contiguous ranges.
 #[must_use]
 pub fn batch_ranges(batches: &BatchSet) -> Vec<BatchRangeView> {
     batches.ranges().map(|range| BatchRangeView { first_batch: *range.start(), last_batch: *range.end() }).collect()
 }
 
 impl ProofStatusView {
-    /// The provers' progress together with the ledger's gaps.
+    /// Creates the view from the provers' progress and the ledger's proof gaps.
     #[must_use]
     pub fn new(status: &ProofStatus, coverage: &Coverage) -> Self {
         Self {

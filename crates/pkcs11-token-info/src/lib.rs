@@ -1,4 +1,4 @@
-//! Reads a PKCS#11 token's description without its clock.
+//! Reads a PKCS#11 token's information, ignoring the token's clock field.
 //!
 //! `cryptoki` fails the whole call if it cannot parse the token's time, as with openCryptoki 3.8. A login must not proceed
 //! without the label and the PIN flags, so this crate makes the call itself.

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crate::{Fault, lock};
 
-/// The most threads that one silent token can occupy.
+/// The maximum number of threads that calls to one unresponsive token can occupy.
 const THREADS_MAX: usize = 32;
-/// The pause before a silent token is tried again, for each call that still hangs.
+/// The delay before an unresponsive token is retried. It is multiplied by the number of calls that still hang.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The running calls to one token. Clones share the state.
@@ -22,7 +22,8 @@ struct CallState {
 }
 
 impl CallState {
-    /// While the token is silent, most calls fail at once. A few pass, because a lost connection may never end its call.
+    /// Returns whether a new call may start. While the token is unresponsive, most calls fail immediately. An
+    /// occasional retry is allowed, because a call on a lost connection may never return.
     fn admits(&self, now: Instant) -> bool {
         let is_silent = self.deadlines.iter().any(|deadline| self.last_response < Some(*deadline) && *deadline <= now);
         let pause: Duration = self.deadlines.iter().map(|_| RETRY_PAUSE).sum();
@@ -61,7 +62,7 @@ impl Calls {
         Ok(())
     }
 
-    /// Blocks until `call` returns or its time is up.
+    /// Blocks until `call` returns or `timeout` elapses.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         timeout: Duration,

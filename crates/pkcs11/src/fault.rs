@@ -1,8 +1,8 @@
-//! Errors, each with its remedy.
+//! PKCS#11 errors. Each message tells the operator how to fix the problem.
 
 use cryptoki::error::{Error, RvError};
 
-/// Why a key in a token cannot be used.
+/// An error that prevents the use of a key in a PKCS#11 token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -20,15 +20,15 @@ pub enum Fault {
     /// A call has exceeded its deadline.
     #[error("the token is not responding: check the connection to the HSM, or allow more time with x-timeout=SECONDS")]
     Silent,
-    /// Several tokens match.
+    /// Several tokens match the URI.
     #[error("{0} tokens match the URI: select one with token= or serial=")]
     AmbiguousToken(usize),
-    /// No private key matches.
+    /// No private key matches the URI.
     #[error(
         "no private key in the token matches the URI: correct object= or id=, or create the key with `seriatim key URI --algorithm ed25519`"
     )]
     NoKey,
-    /// Several private keys match.
+    /// Several private keys match the URI.
     #[error("{0} private keys match the URI: select one with object= or id=")]
     AmbiguousKey(usize),
     /// The key exists, but is unsuitable.
@@ -108,7 +108,8 @@ impl From<Error> for Fault {
     }
 }
 
-/// Names the call and its error code. The library's own text is a paragraph of the specification.
+/// Formats an error as the PKCS#11 function and its return code. The library's own message is a whole paragraph of the
+/// specification.
 pub(crate) fn describe(error: &Error) -> String {
     if let Error::Pkcs11(code, function) = error {
         return format!("C_{function:?} returned {code:?}");

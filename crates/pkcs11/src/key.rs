@@ -1,4 +1,4 @@
-//! A key in a token. It logs in for its first signature, and reconnects when it has lost its session.
+//! A signing key in a PKCS#11 token. The key logs in before its first signature, and reconnects if its session is lost.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -12,11 +12,12 @@ use tokio::sync::oneshot;
 use crate::token::{Access, Token};
 use crate::{Algorithm, Fault, Uri, lock, object};
 
-/// Signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger accepts.
+/// The message that is signed to test a key pair. Its first 16 bytes differ from those of every message that the ledger
+/// accepts.
 pub const TEST_MESSAGE: [u8; 48] = *b"seriatim keytest: this text authorises no action";
 /// The pause between two health checks of a key.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How many times longer than other calls the generation of a key may take.
+/// The factor by which the call timeout is extended for key generation.
 const GENERATION_FACTOR: u32 = 6;
 
 /// A private key in a PKCS#11 token.
@@ -33,15 +34,15 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Health {
-    /// Why the last signature failed.
+    /// The error from the last signing attempt, if it failed.
     signing: Option<Fault>,
-    /// Why the last check did not find the token.
+    /// The error from the last health check, if the check could not reach the token.
     connection: Option<Fault>,
     next_check: Option<Instant>,
 }
 
 impl TokenKey {
-    /// A key whose public half is known. The token is not contacted until the key is used.
+    /// Creates a handle for a key whose public key is already known. The token is not contacted until the key is used.
     #[must_use]
     pub fn new(uri: &Uri, public: PublicKey) -> Self {
         Self(Arc::new(Shared {
@@ -52,10 +53,10 @@ impl TokenKey {
         }))
     }
 
-    /// Reads the public key, and logs in only if the token requires that. Blocks until the URI's timeout.
+    /// Reads the public key, and logs in only if the token requires that. Blocks for up to the URI's timeout.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// Fails under the same conditions as [`Self::open`].
     pub fn find(uri: &Uri) -> Result<Self, Fault> {
         let (token, own) = (Token::of(uri), uri.clone());
         let calls = token.calls.clone();
@@ -63,7 +64,7 @@ impl TokenKey {
         calls.run(uri.timeout, read)??.map_or_else(|| Self::open(uri), |public| Ok(Self::new(uri, public)))
     }
 
-    /// Logs in, and checks that the token has a suitable private key. Blocks until the URI's timeout.
+    /// Logs in, and checks that the token has a suitable private key. Blocks for up to the URI's timeout.
     ///
     /// # Errors
     /// If the login fails, or the URI does not select exactly one suitable key.
@@ -71,10 +72,11 @@ impl TokenKey {
         Self::connect(uri, Access::ReadOnly, uri.timeout, object::find_private)
     }
 
-    /// As [`Self::open`], but generates the key inside the token if it does not exist.
+    /// Opens the key like [`Self::open`], and generates it inside the token if it does not exist.
     ///
     /// # Errors
-    /// Also if the key exists with another algorithm, or the token cannot generate it.
+    /// Fails if [`Self::open`] would, if the key exists with another algorithm, or if the token cannot generate the
+    /// key.
     pub fn open_or_generate(uri: &Uri, algorithm: Algorithm) -> Result<Self, Fault> {
         let find = move |session: &Session, uri: &Uri| match object::find_private(session, uri) {
             Err(Fault::NoKey) => object::generate(session, uri, algorithm),
@@ -99,7 +101,7 @@ impl TokenKey {
     /// If the token does not respond in time, or fails even after reconnecting. A later call reconnects again.
     pub async fn sign(&self, message: [u8; 48]) -> Result<Signature, Fault> {
         let (permit, key) = (Arc::clone(&self.token().permits).acquire_owned().await, self.clone());
-        // The task records the result even if the caller has turned to another key.
+        // A separate task records the result even if the caller stops waiting and uses another key.
         let signing = tokio::spawn(async move {
             let (_permit, result) = (permit, key.call(move |key, token| key.sign(token, &message)).await);
             let mut health = lock(&key.0.health);
@@ -109,14 +111,14 @@ impl TokenKey {
         signing.await.map_err(|error| Fault::Device(error.to_string()))?
     }
 
-    /// Why the key was unusable when it was last used or checked. Also starts the next check, so call it regularly, inside a
-    /// Tokio runtime. A check logs in only to repeat a signature that has failed.
+    /// Returns the error from the key's last use or health check, if any. Also starts the next health check, so call
+    /// this method regularly, inside a Tokio runtime. A health check logs in only to retry after a failed signature.
     #[must_use]
     pub fn fault(&self) -> Option<Fault> {
         let mut health = lock(&self.0.health);
         if health.next_check.is_none_or(|due| due <= Instant::now()) {
             health.next_check = Some(Instant::now() + self.0.uri.timeout + CHECK_INTERVAL);
-            // A PIN pad must not prompt for a check.
+            // A health check must not trigger a prompt on a PIN pad.
             drop(tokio::spawn(self.clone().check(health.signing.is_some() && self.0.uri.pin.is_some())));
         }
         health.connection.clone().or_else(|| health.signing.clone())

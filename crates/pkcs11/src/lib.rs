@@ -26,7 +26,7 @@ pub use uri::Uri;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Ignores poisoning, because every update under these locks is a single step.
+/// Locks `mutex` and ignores poisoning, because every update under this crate's locks is a single step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

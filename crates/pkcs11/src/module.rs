@@ -22,12 +22,14 @@ use crate::{Fault, Uri, lock};
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a search that has found its token still waits for other slots, to detect an ambiguous URI.
 const OTHER_SLOTS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest time between two resets.
+/// The minimum interval between two resets of the vendor's library.
 const RESET_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while other tokens work, because they have to log in again.
+/// The minimum interval between library resets while other tokens are reachable. It is longer because a reset forces
+/// those tokens to log in again.
 const SHARED_RESET_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Indexed by process id too, because a forked child must not use or close its parent's sessions.
+/// The loaded modules, by process id and path. The key includes the process id because a forked child must not use or
+/// close its parent's sessions.
 static MODULES: Mutex<BTreeMap<(u32, PathBuf), Arc<Module>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug, Default)]
@@ -39,11 +41,11 @@ pub(crate) struct Module {
     /// Whether this crate initialised the library before a fork. The child then finalises it only after a failure.
     is_inherited: bool,
     initialization: Mutex<()>,
-    /// Shared during a call, and exclusive while the library is finalised.
+    /// A lock that is held shared during a call, and exclusively while the library is finalised.
     in_use: RwLock<()>,
     last_reset: Mutex<Option<Instant>>,
     slots: Mutex<BTreeMap<u64, Arc<SlotState>>>,
-    /// Indexed by the token's URI.
+    /// The idle sessions, by token URI.
     pub(crate) idle: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
     /// The tokens whose last connection attempt succeeded.
     pub(crate) reachable: Mutex<BTreeSet<Uri>>,
@@ -56,7 +58,8 @@ pub(crate) struct SlotState {
     pub(crate) login: Mutex<Option<PinSource>>,
 }
 
-/// A logged-in session. Object handles are stored with it, because they may name other objects once it has ended.
+/// A logged-in session and its cached key handles. The handles are cached per session, because they may refer to other
+/// objects after the session closes.
 #[derive(Debug)]
 pub(crate) struct PooledSession {
     pub(crate) session: Session,
@@ -77,7 +80,7 @@ pub fn close_sessions() -> bool {
 }
 
 impl Module {
-    /// The module at a path. Its library is loaded on first use.
+    /// Returns the process-wide module for `path`. The library is loaded on first use.
     pub(crate) fn at(path: &Path) -> Arc<Self> {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut modules = lock(&MODULES);
@@ -86,7 +89,7 @@ impl Module {
         Arc::clone(entry.or_insert_with(|| Arc::new(Self { path, is_inherited, ..Self::default() })))
     }
 
-    /// Prevents a reset for as long as the result lives.
+    /// Returns a guard that prevents a reset of the library until it is dropped.
     pub(crate) fn enter(&self) -> RwLockReadGuard<'_, ()> {
         self.in_use.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -123,7 +126,7 @@ impl Module {
         let entered = self.enter();
         self.close_idle();
         drop(entered);
-        // A waiting writer would block the calls to healthy tokens.
+        // Poll for the write lock, because a waiting writer would block calls to healthy tokens.
         let deadline = Instant::now() + 2 * CLOSE_TIMEOUT;
         while self.is_owned.load(Ordering::Relaxed) && Instant::now() < deadline {
             if let Ok(_exclusive) = self.in_use.try_write() {
@@ -139,7 +142,7 @@ impl Module {
         self.library.get().is_some_and(|library| library.clone().finalize().is_ok())
     }
 
-    /// Uses a thread for each token, so that a silent token does not keep the others' sessions open.
+    /// Closes all idle sessions. Uses one thread per token, so that an unresponsive token does not delay the others.
     fn close_idle(&self) {
         let idle = mem::take(&mut *lock(&self.idle));
         thread::scope(|scope| idle.into_values().for_each(|sessions| drop(scope.spawn(|| drop(sessions)))));
@@ -167,7 +170,8 @@ impl Module {
         }
     }
 
-    /// Asks all slots concurrently, so that a faulty or silent token does not hide the one that the URI selects.
+    /// Finds the token that `uri` selects. Queries all slots concurrently, so that a faulty or unresponsive token
+    /// cannot block the search.
     pub(crate) fn find_token(self: &Arc<Self>, uri: &Uri) -> Result<(Slot, TokenInfo), Fault> {
         let library = self.initialize()?;
         let (about, (sender, responses)) = (library.get_library_info()?, mpsc::channel());

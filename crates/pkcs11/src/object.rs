@@ -40,7 +40,7 @@ impl Algorithm {
 
 pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
     let private = find(session, uri, ObjectClass::PRIVATE_KEY)?;
-    // Not every module knows this attribute.
+    // Ignore errors, because not every module supports this attribute.
     if let Ok([Attribute::AlwaysAuthenticate(true)]) =
         session.get_attributes(private, &[AttributeType::AlwaysAuthenticate]).as_deref()
     {
@@ -51,7 +51,7 @@ pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle,
     Ok(private)
 }
 
-/// The public key with the URI's label and id, if the token shows exactly one.
+/// Returns the public key with the URI's label and id, if the token has exactly one such key visible.
 pub(crate) fn find_public(session: &Session, uri: &Uri) -> Option<PublicKey> {
     let public = find(session, uri, ObjectClass::PUBLIC_KEY).ok()?;
     let Attribute::EcPoint(point) = session.get_attributes(public, &[AttributeType::EcPoint]).ok()?.pop()? else {
@@ -96,7 +96,8 @@ pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<Pub
     ))
 }
 
-/// Modules return a point either raw or in a DER octet string. Only the length distinguishes the two reliably.
+/// Decodes a public key from a curve point. Modules return the point either raw or in a DER octet string, and only the
+/// length distinguishes the two reliably.
 fn decode_point(algorithm: Algorithm, encoded: &[u8]) -> Option<PublicKey> {
     let point = match encoded {
         [0x04, length @ (32 | 33 | 65), point @ ..] if point.len() == usize::from(*length) => point,
@@ -136,7 +137,7 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
     {
         let public = [&names[..], &[Token(true), Private(is_private), Verify(true), EcParams(curve.to_vec())]].concat();
         match session.generate_key_pair(&mechanism, &public, &private).map_err(Fault::from) {
-            // After any other error, the token may have created the key.
+            // Retry only after a refusal. After any other error, the token may have created the key.
             Err(fault @ Fault::Refused(_)) => refusal = refusal.or(Some(fault)),
             generated => return Ok(generated?.1),
         }
@@ -154,7 +155,7 @@ pub(crate) fn sign(
         Algorithm::Ed25519 => {
             session.sign(&Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Pure)), private, message)?
         }
-        // Not every token can hash.
+        // Hash the message here, because not every token supports hashing.
         Algorithm::P256 => session.sign(&Mechanism::Ecdsa, private, digest(&SHA256, message).as_ref())?,
     };
     let signature = bytes.try_into().ok().map(|bytes| key.normalize(Signature::from_bytes(bytes)));

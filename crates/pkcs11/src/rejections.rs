@@ -1,4 +1,4 @@
-//! Remembers rejected PINs across processes, in one file for each token.
+//! Records PIN rejections in one file per token, so that no process sends a rejected PIN again.
 //!
 //! Each line names a PIN source, with a file's inode and modification time. Nothing is derived from the PIN, not even its length.
 
@@ -17,7 +17,7 @@ use crate::uri::PinSource;
 use crate::{Fault, lock};
 
 static FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-/// The rejections that could not be written, as file names and lines.
+/// PIN rejections that could not be written to disk, as pairs of file name and line.
 static UNSAVED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 /// Sets where rejected PINs are recorded if the user has no writable home directory, as in most containers.
@@ -25,7 +25,8 @@ pub fn set_fallback_directory(directory: PathBuf) {
     FALLBACK_DIRECTORY.get_or_init(|| directory);
 }
 
-/// A token's rejections. The file stays locked, so that concurrent processes see a rejection before they send the same PIN.
+/// The record of the PINs that a token has rejected. The file is locked while this value exists, so that concurrent
+/// processes see a rejection before they send the same PIN.
 pub(crate) struct Rejections {
     name: String,
     file: Option<(PathBuf, File)>,
@@ -45,7 +46,7 @@ impl Rejections {
         ];
         let open = |directory: PathBuf| {
             DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
-            // another user may have created the temporary directory
+            // Check the owner, because another user may have created the temporary directory.
             directory.symlink_metadata().ok().filter(|found| user.is_none_or(|user| found.uid() == user))?;
             let path = directory.join(&name);
             let file = File::options().read(true).append(true).create(true).open(&path).ok()?;
@@ -79,7 +80,8 @@ impl Rejections {
     }
 }
 
-/// A line that changes when a PIN file is saved again. A change of an environment variable cannot be detected.
+/// Returns a version string for a PIN source, which changes whenever a PIN file is rewritten. Changes to an environment
+/// variable cannot be detected.
 pub(crate) fn version_of(source: &PinSource) -> String {
     match source {
         PinSource::Environment(name) => format!("env {name:?}"),

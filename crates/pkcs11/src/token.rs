@@ -15,14 +15,15 @@ use crate::module::{CLOSE_TIMEOUT, Module, PooledSession};
 use crate::rejections::{Rejections, version_of};
 use crate::{Fault, Uri, lock};
 
-/// The most concurrent signatures and idle sessions for one token. Small HSMs allow only 16 sessions for all their clients.
+/// The maximum number of concurrent signatures, and of idle sessions, for one token. Small HSMs allow only 16 sessions
+/// for all their clients.
 const SESSIONS_MAX: usize = 4;
 const OTHER_USER: Fault = Fault::Unusable(
     "another key has logged in to this token with a different PIN, and a process has one login for each token: use the same \
      PIN, or sign in separate processes",
 );
 
-/// Indexed by process id and the token's URI.
+/// The open tokens, by process id and token URI.
 static TOKENS: Mutex<BTreeMap<(u32, Uri), Weak<Token>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
@@ -36,13 +37,13 @@ pub(crate) struct Token {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Without a login.
+    /// Access to public objects, which needs no login.
     Public,
     ReadOnly,
     ReadWrite,
 }
 
-/// Forgets the PINs that a token has rejected, which permits one more attempt with each.
+/// Clears the record of the PINs that a token has rejected, which permits one more attempt with each PIN.
 ///
 /// # Errors
 /// If the token is not found, or the record cannot be changed.
@@ -124,7 +125,8 @@ impl Token {
         }
     }
 
-    /// The module may reuse the handles of lost sessions, so closing them later could close a new session.
+    /// Closes the idle sessions that are no longer logged in. The module may reuse their handles, so closing them later
+    /// could close a new session.
     fn close_lost_sessions(&self) {
         let idle = lock(&self.module.idle).remove(&self.uri).unwrap_or_default();
         idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release(pooled));

@@ -26,9 +26,10 @@ const PATH_ATTRIBUTES: &[&str] = &[
     "library-version",
 ];
 const QUERY_ATTRIBUTES: &[&str] = &["module-path", "pin-source", "x-timeout"];
-/// An HSM signs within milliseconds, and a smart card within a second or two.
+/// The default timeout for a call to a token. An HSM signs within milliseconds, and a smart card within a second or
+/// two.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Leaves time to type a PIN on a PIN pad.
+/// The default timeout when the URI has no PIN source. It allows time to type the PIN on a PIN pad.
 const PIN_PAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The location of a key: `pkcs11:token=LABEL;object=LABEL?module-path=/PATH&pin-source=file:/PATH`.
@@ -53,7 +54,7 @@ impl Uri {
         text.trim_start().get(..SCHEME.len()).is_some_and(|start| start.eq_ignore_ascii_case(SCHEME))
     }
 
-    /// Names the token for operators, without naming a key.
+    /// Returns the token's name for messages to operators. The name does not identify a key.
     #[must_use]
     pub fn token_name(&self) -> String {
         let name = ["token", "serial", "slot-id"].iter().find_map(|attribute| self.path.get(attribute));
@@ -63,7 +64,8 @@ impl Uri {
         )
     }
 
-    /// The part that all keys with the same token and login share.
+    /// Returns the URI without the attributes that select a key. All keys with the same token and login share the
+    /// result.
     pub(crate) fn without_key(&self) -> Self {
         let mut token = self.clone();
         token.path.retain(|name, _| !["object", "id", "type"].contains(name));
@@ -138,7 +140,7 @@ impl PinSource {
     }
 }
 
-/// PKCS#11 pads text with spaces, but some modules use NUL bytes.
+/// Removes trailing padding. PKCS#11 pads text with spaces, but some modules use NUL bytes.
 pub(crate) fn unpadded(text: &str) -> &str {
     text.trim_end_matches(['\0', ' '])
 }

@@ -1,12 +1,12 @@
-//! What the build needs from the system. The build script of this crate checks it, and names everything that is missing.
+//! Checks the build's system dependencies. This crate's build script reports every dependency that is missing.
 //!
-//! Cargo starts with what most other steps wait for. So that the check comes in the first minute, and not after hundreds of
-//! libraries, every crate of the product has a build script that depends on this crate.
+//! Cargo first runs the build steps that the most other steps depend on. Every product crate therefore has a build
+//! script that depends on this crate, so that the check runs in the first minute and not after hundreds of libraries.
 
-/// The folder of libz3, if the linker does not find it by itself.
+/// The directory of libz3, if it is not on the linker's default search path.
 pub const Z3_FOLDER: Option<&str> = option_env!("SERIATIM_Z3_FOLDER");
 
-/// All that a build script does whose only purpose is to wait for the check.
+/// The whole body of a build script that exists only to depend on the prerequisite check.
 pub fn wait() {
     println!("cargo:rerun-if-changed=build.rs");
 }

@@ -1,33 +1,34 @@
-//! The ledger that a client's call is for, as gRPC metadata, and the refusal of a call that has reached another one.
+//! The gRPC metadata that identifies the target ledger of a client's call, and the error for a call that reaches a
+//! different ledger.
 //!
-//! Nodes and clients apply the same rule, [`Addressee::admit`]: a client has to check for itself, because older nodes ignore the
-//! metadata. A call without it is for whichever ledger it reaches.
+//! Nodes and clients both apply [`Addressee::admit`]. Clients must check too, because older nodes ignore the metadata.
+//! A call without the metadata is accepted by any ledger.
 
 use ledger::ClusterId;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::{ConversionFault, Problem, ProblemKind, convert, wire};
 
-/// The hash of the ledger's name, in hexadecimal.
+/// The metadata key for the hash of the ledger's name, in hexadecimal.
 const LEDGER_KEY: &str = "seriatim-ledger";
-/// The ledger's incarnation, in hexadecimal.
+/// The metadata key for the ledger's incarnation, in hexadecimal.
 const INCARNATION_KEY: &str = "seriatim-incarnation";
-/// The kind in [`Problem::resource`], whose name is a [`LedgerMismatch`].
+/// The resource kind in [`Problem::resource`] that marks a [`LedgerMismatch`].
 const RESOURCE: &str = "ledger-mismatch";
 
-/// A ledger, and its incarnation if that is known. A cluster gets a new incarnation when it is formed or restored. Before
-/// protocol version 6 it has none.
+/// The target of a call: a ledger and, if known, its incarnation. A cluster gets a new incarnation when it is formed or
+/// restored. Clusters have no incarnation before protocol version 6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addressee {
     ledger: ClusterId,
     incarnation: Option<[u8; 16]>,
 }
 
-/// How the nodes differ from the ledger that a client uses.
+/// How the ledger that the nodes serve differs from the ledger that the client expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LedgerMismatch {
-    /// The ledger has another name.
+    /// The node serves a ledger with a different name.
     OtherLedger,
     /// The ledger has the same name, but was restored from a backup or formed anew.
     OtherIncarnation,
@@ -36,7 +37,7 @@ pub enum LedgerMismatch {
 }
 
 impl Addressee {
-    /// A ledger in one incarnation, or in any.
+    /// Creates an addressee for `ledger`. If `incarnation` is `None`, any incarnation matches.
     #[must_use]
     pub const fn new(ledger: ClusterId, incarnation: Option<[u8; 16]>) -> Self {
         Self { ledger, incarnation }
@@ -54,7 +55,7 @@ impl Addressee {
         self.incarnation
     }
 
-    /// Names this ledger in a request.
+    /// Writes the ledger id and incarnation into a request's metadata.
     pub fn name_in(&self, metadata: &mut MetadataMap) {
         let mut insert = |key, digits: String| {
             if let Ok(value) = MetadataValue::try_from(digits) {
@@ -67,7 +68,7 @@ impl Addressee {
         }
     }
 
-    /// The ledger that a request names, if any.
+    /// Reads the target ledger from a request's metadata, if present.
     ///
     /// # Errors
     /// If a value is malformed, or there is an incarnation without a ledger.
@@ -79,7 +80,7 @@ impl Addressee {
         }
     }
 
-    /// The ledger that a node says it serves.
+    /// Returns the ledger that a node reports serving.
     ///
     /// # Errors
     /// If a field has the wrong length.
@@ -91,10 +92,11 @@ impl Addressee {
         Ok(Self { ledger, incarnation: incarnation.map_err(|fault| invalid_answer(format!("incarnation: {fault}")))? })
     }
 
-    /// Whether a node of this ledger, which is called `name`, may answer a call for `wanted`.
+    /// Checks that a node that serves this ledger may handle a call addressed to `requested`. `name` is the ledger's
+    /// name, for error messages.
     ///
     /// # Errors
-    /// A problem without effect, after which another node is worth trying.
+    /// If the ledger or incarnation does not match. The call has had no effect, and can be retried on another node.
     pub fn admit(&self, name: &str, wanted: &Self) -> Result<(), Problem> {
         if self.ledger != wanted.ledger {
             let message = format!("the node serves ledger {name:?}, not the expected one with id {}", wanted.ledger);
@@ -105,7 +107,7 @@ impl Addressee {
                 let message = format!("the node serves incarnation {own} of ledger {name:?}, not {wanted}");
                 Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::Unreachable, message))
             }
-            // nobody can tell a member that lags from a node of the cluster before a restore
+            // A lagging member cannot be distinguished from a node of the cluster that existed before a restore.
             (None, Some(wanted)) => {
                 let message = format!("the node has not reached incarnation {wanted} of ledger {name:?}");
                 Err(Problem::new(ProblemKind::Starting, message))
@@ -116,14 +118,14 @@ impl Addressee {
 }
 
 impl LedgerMismatch {
-    /// The mismatch that a problem reports, if it reports one.
+    /// Extracts the ledger mismatch from an error, or returns `None` for any other error.
     #[must_use]
     pub fn of(problem: &Problem) -> Option<Self> {
         let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == RESOURCE)?;
         [Self::OtherLedger, Self::OtherIncarnation, Self::SeveralLedgers].into_iter().find(|it| it.name() == name)
     }
 
-    /// A problem that reports this mismatch.
+    /// Creates an error that reports this mismatch.
     #[must_use]
     pub fn problem(self, kind: ProblemKind, message: String) -> Problem {
         Problem { resource: Some((RESOURCE.to_owned(), self.name().to_owned())), ..Problem::new(kind, message) }

@@ -1,5 +1,5 @@
-//! Conversions between the wire format and the ledger's types. A field that is missing, has the wrong length, is not
-//! canonical, or contradicts another one is refused, with its name. Nothing is guessed.
+//! Conversions between the wire format and the ledger's types. A conversion fails, and names the field, if a field is
+//! missing, has the wrong length, is not canonical or contradicts another field. Values are never guessed.
 
 mod fields;
 mod outputs;
@@ -24,23 +24,23 @@ pub use outputs::{Consumed, Proposal, live_output, live_output_to_wire};
 pub use proofs::{ProofStatus, ProverStatus};
 pub use reads::{Consistency, Holdings, Proposals, TermsStatus, Update, parties};
 
-/// Why a message is refused.
+/// The error for a wire message that has an invalid field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {doubt}")]
 pub struct ConversionFault {
-    /// The field, by its name in the message.
+    /// The name of the invalid field.
     pub field: &'static str,
-    /// The reason why it is invalid.
+    /// The reason why the field is invalid.
     pub doubt: Doubt,
 }
 
 /// The reason why a field is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Doubt {
-    /// It is required, but missing.
+    /// A required field is missing.
     #[error("missing")]
     Missing,
-    /// It has the wrong length.
+    /// The field has the wrong length.
     #[error("expected {expected} bytes, found {found}")]
     Length {
         /// The required length in bytes.
@@ -48,21 +48,21 @@ pub enum Doubt {
         /// The actual length in bytes.
         found: usize,
     },
-    /// Its bytes are not exactly one canonical encoding of the expected value.
+    /// The field's bytes are not exactly one canonical encoding of the expected type.
     #[error("not canonical: {0}")]
     NotCanonical(String),
-    /// It is a number that is too large.
+    /// The field holds a number that is too large.
     #[error("{0} is out of range")]
     OutOfRange(u64),
-    /// It is a list that is too long.
+    /// The field is a list with too many elements.
     #[error("{count} elements exceed the limit of {count_max}")]
     TooMany {
         /// The actual number of elements.
         count: usize,
-        /// The largest number allowed.
+        /// The maximum number of elements.
         count_max: usize,
     },
-    /// It contradicts another field of the same message.
+    /// The field contradicts another field of the same message.
     #[error("contradicts {0}")]
     Contradicts(&'static str),
 }

@@ -1,12 +1,11 @@
-//! The wire format: messages between clients, nodes and operators, the problems that they report, and conversions to the
-//! ledger's types.
+//! The wire format: messages between clients, nodes and operators, error responses, and conversions to the ledger's
+//! types.
 //!
-//! Protobuf is only the envelope. Everything that is hashed or signed is sent as its canonical bytes and decoded by
-//! [`convert`], which refuses anything doubtful. Everything that can be reported to a user has a number in one
-//! [`problem::catalogue`]: the ledger's rejections (below 300), problems of nodes and the network (from 300), and refusals
-//! by wallets (from 400).
+//! Protobuf is only the envelope. All hashed or signed data is sent as canonical bytes and decoded by [`convert`],
+//! which refuses invalid or inconsistent input. Every error that a user can see has a code in [`problem::catalogue`]:
+//! the ledger's rejections (below 300), node and network errors (from 300), and refusals by wallets (from 400).
 //!
-//! Deliberately absent: storage, Raft, and how to react to a problem.
+//! This crate deliberately contains no storage, Raft or error-handling logic.
 
 pub mod wire;
 pub mod problem;

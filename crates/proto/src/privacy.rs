@@ -1,27 +1,28 @@
-//! The refusals of a private ledger that a pass can mend, and how a client recognises them.
+//! Creates and recognises the errors that a private ledger returns when a caller needs a valid read credential.
 
 use ledger::Party;
 
 use crate::{Problem, ProblemKind};
 
-/// The kind in [`Problem::resource`].
+/// The resource kind in [`Problem::resource`] that marks a read credential error.
 const RESOURCE: &str = "pass";
 const RESUME: &str = "resume-at-";
 const BLOCKED_RESOURCE: &str = "blocked-party";
 
-/// What a node says about a caller's passes.
+/// The reason why a node refused a caller's read credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PassRefusal {
-    /// The ledger is private, and the call has no pass.
+    /// The ledger is private, and the call has no read credential.
     Needed,
-    /// A pass is expired, false, or for another ledger.
+    /// A read credential has expired, is forged, or is for another ledger.
     Invalid,
-    /// A stream has ended with its pass, or because the ledger became private. It has sent everything before this batch.
+    /// A stream was closed because its read credential is no longer valid, or because the ledger became private. All
+    /// batches before this batch have been delivered.
     StreamEnded(u64),
 }
 
 impl PassRefusal {
-    /// The refusal that a problem reports, if it reports one.
+    /// Extracts the credential refusal from an error, or returns `None` for any other error.
     #[must_use]
     pub fn of(problem: &Problem) -> Option<Self> {
         let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == RESOURCE)?;
@@ -32,7 +33,7 @@ impl PassRefusal {
         }
     }
 
-    /// A problem that reports this refusal.
+    /// Creates an error that reports this refusal.
     #[must_use]
     pub fn problem(self, message: impl Into<String>) -> Problem {
         let name = match self {
@@ -44,7 +45,7 @@ impl PassRefusal {
     }
 }
 
-/// The refusal of a party that a restore hold blocks.
+/// Creates the error for a party that is blocked because a restore undid a change of its keys.
 #[must_use]
 pub fn party_is_blocked(party: &Party) -> Problem {
     let why = format!(
@@ -58,7 +59,7 @@ pub fn party_is_blocked(party: &Party) -> Problem {
     }
 }
 
-/// The party that a problem from [`party_is_blocked`] names.
+/// Extracts the party from an error that [`blocked_party_problem`] created.
 #[must_use]
 pub fn blocked_party(problem: &Problem) -> Option<Party> {
     problem.resource.as_ref().filter(|(kind, _)| kind == BLOCKED_RESOURCE)?.1.parse().ok()

@@ -1,7 +1,8 @@
-//! Problems of nodes and the network. Each has a permanent number (from 300), and says what it means for a submission and
-//! whether a retry can help. Together with the ledger's rejections and the refusals by wallets, they form one catalogue.
+//! Node and network errors, called problems. Each has a permanent code (from 300), and states whether a submission may
+//! have taken effect and whether a retry can help. Problems share one catalogue with the ledger's rejections and the
+//! refusals by wallets.
 //!
-//! A problem is never the fault of the transaction itself: that is a [`ledger::Rejection`].
+//! A problem never means that the transaction is invalid. An invalid transaction gets a [`ledger::Rejection`].
 
 mod abridge;
 mod status;
@@ -21,32 +22,32 @@ use crate::wire;
 /// Whether a retry can help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// No: the same request fails again.
+    /// Do not retry, because the same request would fail again.
     Never,
-    /// After a pause, at any node.
+    /// Retry after a delay, on any node.
     Later,
-    /// At once at another node, or after a pause at the same one.
+    /// Retry immediately on another node, or after a delay on the same node.
     Elsewhere,
 }
 
 /// Whether a failed request took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// It did not happen and will not.
+    /// The request has not taken effect and never will.
     None,
-    /// It may have happened, or may still happen.
+    /// The request may have taken effect, or may still do so.
     Unknown,
 }
 
 macro_rules! problems {
     ($($(#[doc = $doc:literal])+ $code:literal $name:ident ($retry:ident, $effect:ident, $grpc:ident, $http:literal) => $advice:literal;)+) => {
-        /// A numbered kind of problem.
+        /// A kind of node or network error, with a permanent code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ProblemKind {
             $($(#[doc = $doc])+ $name,)+
         }
 
-        /// Every kind of problem.
+        /// The catalogue entries of all node and network errors, sorted by code.
         pub const CATALOGUE: &[ProblemEntry] = &[
             $(ProblemEntry {
                 kind: ProblemKind::$name,
@@ -62,7 +63,7 @@ macro_rules! problems {
         ];
 
         impl ProblemKind {
-            /// Its entry in the catalogue.
+            /// Returns the catalogue entry for this kind of error.
             #[must_use]
             pub fn entry(self) -> &'static ProblemEntry {
                 let position = match self { $(Self::$name => $code - FIRST_CODE,)+ };
@@ -72,21 +73,22 @@ macro_rules! problems {
     };
 }
 
-/// The only rejection that depends on the log time but leaves the transaction without a place in the order.
+/// The code of `ValidityTooLong`, the only rejection that depends on log time but gives the transaction no log
+/// position.
 const VALIDITY_TOO_LONG: u16 = 201;
 /// The kind of resource in a problem that reports a pruned outcome.
 const OUTCOME_RESOURCE: &str = "outcome";
-/// The number of the first problem. Everything below is a rejection by the ledger.
+/// The lowest code of a node or network error. Lower codes are rejections by the ledger.
 const FIRST_CODE: usize = 300;
 
 /// An entry in the catalogue of problems.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProblemEntry {
-    /// The kind in source.
+    /// The enum variant that this entry describes.
     pub kind: ProblemKind,
     /// The error number, which is never reused.
     pub code: u16,
-    /// The name in source and on the wire.
+    /// The error's name, as used in source code and on the wire.
     pub name: &'static str,
     /// The cause, as a sentence.
     pub meaning: &'static str,
@@ -96,9 +98,9 @@ pub struct ProblemEntry {
     pub retry: Retry,
     /// Whether the failed request took effect.
     pub effect: Effect,
-    /// Its gRPC status code.
+    /// The error's gRPC status code.
     pub grpc: Code,
-    /// Its HTTP status.
+    /// The error's HTTP status code.
     pub http: u16,
 }
 
@@ -168,19 +170,19 @@ problems! {
 }
 
 impl ProblemKind {
-    /// The permanent number.
+    /// Returns the permanent error code.
     #[must_use]
     pub fn code(self) -> u16 {
         self.entry().code
     }
 
-    /// The name that stands beside the number in messages.
+    /// Returns the error's name, which messages show beside the code.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.entry().name
     }
 
-    /// The kind with this number.
+    /// Returns the kind of error that has this code, if any.
     #[must_use]
     pub fn from_code(code: u32) -> Option<Self> {
         CATALOGUE.iter().find(|entry| u32::from(entry.code) == code).map(|entry| entry.kind)
@@ -190,19 +192,19 @@ impl ProblemKind {
 /// An invalid field of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The field, by its path in the message.
+    /// The path of the invalid field in the message.
     pub field: String,
-    /// The reason why it is invalid.
+    /// The reason why the field is invalid.
     pub description: String,
 }
 
-/// A problem, with its details.
+/// A node or network error, with its details.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} {}: {message}", .kind.code(), .kind.name())]
 pub struct Problem {
     /// The kind of problem.
     pub kind: ProblemKind,
-    /// A description of this case, for people.
+    /// A human-readable description of this occurrence.
     pub message: String,
     /// How long to wait before a retry, if the node knows.
     pub retry_after: Option<Duration>,
@@ -210,7 +212,7 @@ pub struct Problem {
     pub earliest_batch: Option<u64>,
     /// With [`ProblemKind::BadRequest`]: the invalid fields.
     pub violations: Vec<Violation>,
-    /// The kind and the name of the thing that the request was about, if that helps.
+    /// The kind and name of the resource that the error concerns, if relevant.
     pub resource: Option<(String, String)>,
 }
 
@@ -221,13 +223,13 @@ impl Problem {
         Self { kind, message, retry_after: None, earliest_batch: None, violations: Vec::new(), resource: None }
     }
 
-    /// The node is overloaded until `retry_after` has passed.
+    /// Creates an `Overloaded` error that asks the caller to wait for `retry_after`.
     #[must_use]
     pub fn overloaded(retry_after: Duration) -> Self {
         Self::new(ProblemKind::Overloaded, "the queue is full").after(retry_after)
     }
 
-    /// A field is wrong.
+    /// Creates a `BadRequest` error for one invalid field.
     pub fn bad_request(field: impl Into<String>, description: impl Into<String>) -> Self {
         let [field, description] = [field.into(), description.into()].map(|text| abridged(text, MESSAGE_BYTES_MAX));
         let violation = Violation { field, description };
@@ -235,21 +237,21 @@ impl Problem {
         Self { violations: vec![violation], ..Self::new(ProblemKind::BadRequest, message) }
     }
 
-    /// There is no `kind` called `name`.
+    /// Creates a `NotFound` error for the resource with this `kind` and `name`.
     pub fn not_found(kind: impl Into<String>, name: impl Into<String>) -> Self {
         let (kind, name) = (kind.into(), abridged(name.into(), MESSAGE_BYTES_MAX));
         let message = format!("no {kind} {name}");
         Self { resource: Some((kind, name)), ..Self::new(ProblemKind::NotFound, message) }
     }
 
-    /// Batches before `earliest_batch` were pruned.
+    /// Creates an error that reports that the batches before `earliest_batch` have been pruned.
     #[must_use]
     pub fn position_unavailable(earliest_batch: u64) -> Self {
         let message = format!("the earliest retained batch is {earliest_batch}");
         Self { earliest_batch: Some(earliest_batch), ..Self::new(ProblemKind::PositionUnavailable, message) }
     }
 
-    /// The same problem, with the time to wait before a retry.
+    /// Sets the time to wait before a retry.
     #[must_use]
     pub fn after(self, retry_after: Duration) -> Self {
         Self { retry_after: Some(retry_after), ..self }
@@ -269,8 +271,8 @@ impl Problem {
         if is_pruned_outcome { Effect::Unknown } else { self.kind.entry().effect }
     }
 
-    /// The problem to report for a write that may have taken effect, with this problem as the cause. Its number is 304, except
-    /// that a pruned outcome keeps 308, which tells callers that retrying is useless.
+    /// Wraps this error for a write that may have taken effect. The result has code 304, except that a pruned outcome
+    /// keeps code 308, which tells callers not to retry.
     #[doc(hidden)]
     #[must_use]
     pub fn with_unknown_outcome(self) -> Self {
@@ -284,7 +286,7 @@ impl Problem {
         }
     }
 
-    /// Reads a problem from a message. A number that this program does not know becomes a [`ProblemKind::DoubtfulAnswer`].
+    /// Decodes a problem from its wire form. An unrecognised code becomes a [`ProblemKind::DoubtfulAnswer`].
     #[must_use]
     pub fn from_wire(wire: &wire::Problem) -> Self {
         let received = match ProblemKind::from_code(wire.code) {
@@ -326,54 +328,54 @@ impl Problem {
 }
 
 impl From<crate::ConversionFault> for Problem {
-    /// The request could not be converted, so it is a bad one.
+    /// Reports a request that could not be decoded as `BadRequest`.
     fn from(fault: crate::ConversionFault) -> Self {
         Self::bad_request(fault.field, fault.doubt.to_string())
     }
 }
 
-/// Whole milliseconds, at least one.
+/// Converts a delay to whole milliseconds, with a minimum of 1.
 fn millis(pause: Duration) -> u32 {
     u32::try_from(pause.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
-/// The kind of error that a number of the catalogue stands for.
+/// The category of an error in the catalogue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
-    /// A rejection before ordering: the sender's mistake. The transaction has no place in the order.
+    /// A rejection before sequencing, caused by the sender's mistake. The transaction has no log position.
     OrderFree,
-    /// A rejection after ordering: the transaction has a place in the order, but did not happen.
+    /// A rejection after sequencing. The transaction has a log position but no effect.
     OrderBound,
     /// The failure of a node or of the network.
     Problem,
-    /// A refusal by a wallet: there is no transaction yet.
+    /// A refusal by a wallet, before any transaction was submitted.
     Wallet,
 }
 
-/// An entry of the whole catalogue.
+/// An entry in the combined catalogue of rejections, problems and refusals by wallets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CatalogueEntry {
     /// The error number, which is never reused.
     pub code: u16,
-    /// The name in source and on the wire.
+    /// The error's name, as used in source code and on the wire.
     pub name: &'static str,
     /// The cause, as a sentence.
     pub meaning: &'static str,
     /// Advice for the caller or the operator.
     pub advice: &'static str,
-    /// The kind of error that the number stands for.
+    /// The error's category.
     pub family: Family,
     /// Whether a retry with the same bytes can help.
     pub retry: Retry,
     /// Whether the failed request took effect.
     pub effect: Effect,
-    /// Its gRPC status code, if it is reported as a status.
+    /// The gRPC status code, for errors that are reported as a status.
     pub grpc: Code,
-    /// Its HTTP status.
+    /// The error's HTTP status code.
     pub http: u16,
 }
 
-/// Everything that has a number, ascending: the ledger's rejections, the problems, and the refusals by wallets.
+/// Returns all errors, sorted by code: the ledger's rejections, node and network errors, and refusals by wallets.
 pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
     rejection::CATALOGUE
         .iter()
@@ -382,7 +384,7 @@ pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
         .chain(wallet::CATALOGUE.iter().copied())
 }
 
-/// The entry with this number.
+/// Returns the catalogue entry for an error code.
 #[must_use]
 pub fn explain(code: u16) -> Option<CatalogueEntry> {
     catalogue().find(|entry| entry.code == code)
@@ -392,7 +394,7 @@ impl CatalogueEntry {
     fn of_rejection(entry: &rejection::RejectionEntry) -> Self {
         let (family, grpc, http) = match entry.code {
             ..200 => (Family::OrderFree, Code::InvalidArgument, 422),
-            // the transaction may still be ordered later
+            // The transaction may still be sequenced later.
             VALIDITY_TOO_LONG => (Family::OrderFree, Code::Aborted, 409),
             200.. => (Family::OrderBound, Code::Aborted, 409),
         };

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Topology;
 
-/// A sender waits while more than this is queued on its link, as behind a router's buffer.
+/// The maximum queueing delay on a link. A sender waits while the queue is longer, which emulates a router's buffer.
 const QUEUE_MAX: Duration = Duration::from_millis(10);
 
 /// The links of a topology, with their queues.
@@ -19,7 +19,7 @@ pub struct SiteLinks {
 }
 
 impl SiteLinks {
-    /// Idle links.
+    /// Creates the links of `topology` with empty queues.
     #[must_use]
     pub fn new(topology: Topology) -> Self {
         Self { topology, busy_until: Mutex::default() }
@@ -31,7 +31,7 @@ impl SiteLinks {
         &self.topology
     }
 
-    /// Queues bytes on a link, and returns when they arrive.
+    /// Queues bytes on a link, and returns their arrival time.
     pub fn arrival(&self, from: usize, to: usize, bytes: usize) -> Instant {
         let mut sent = Instant::now();
         if let Some(rate) = self.topology.bandwidth(from, to) {
@@ -44,7 +44,8 @@ impl SiteLinks {
         sent + self.topology.one_way(from, to)
     }
 
-    /// As [`Self::arrival`], but waits while the queue is long, so that one connection cannot starve the others.
+    /// Queues bytes on a link and returns their arrival time, like [`Self::enqueue`]. Waits while the queue is long, so
+    /// that one connection cannot starve the others.
     pub async fn transmit(&self, from: usize, to: usize, bytes: usize) -> Instant {
         let arrival = self.arrival(from, to, bytes);
         let resume = arrival.checked_sub(self.topology.one_way(from, to) + QUEUE_MAX);

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use procfs::process::{FDTarget, Process};
 
-/// The value of the process, among these process ids, that has connected from `peer` to `here`. It reads `/proc`, so it blocks.
+/// Finds which of `processes` opened the connection from `peer` to `local`, and returns the value paired with its
+/// process id. Blocks while it reads `/proc`.
 pub fn connection_owner<T>(
     peer: SocketAddr,
     here: SocketAddr,

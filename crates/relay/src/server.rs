@@ -15,11 +15,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::{SiteLinks, Topology, connection_owner};
 
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Chunks in flight in one direction of a connection. They hold more than any HTTP/2 window of the cluster.
+/// The maximum number of chunks in flight in one direction of a connection. Their total size exceeds every HTTP/2
+/// window that the cluster uses.
 const CHUNKS_MAX: usize = 4_096;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Dropping it closes its ports.
+/// A set of TCP relays that delay traffic between emulated sites. Dropping the value closes the listening ports.
 #[derive(Debug)]
 pub struct Relay {
     shared: Arc<RelayShared>,
@@ -33,20 +34,22 @@ struct RelayShared {
 }
 
 impl Relay {
-    /// A relay without ports.
+    /// Creates a relay that does not yet listen on any port.
     #[must_use]
     pub fn new(topology: Topology) -> Self {
         let shared = RelayShared { links: SiteLinks::new(topology), sites_by_pid: Mutex::default() };
         Self { shared: Arc::new(shared), listeners: JoinSet::new() }
     }
 
-    /// Places a process at the site of this position. Any other process is at the first site.
+    /// Assigns the process `pid` to the site of the node or validator with this `index`. Unregistered processes belong
+    /// to the first site.
     pub fn register(&self, pid: u32, position: usize) {
         let site = self.shared.links.topology().site_of(position);
         self.shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
     }
 
-    /// Relays connections from `listen` to a process at the site of this position. Returns the bound address.
+    /// Relays connections from `listen` to `target`, which is at the site of the node or validator with this `index`.
+    /// Returns the bound address.
     ///
     /// # Errors
     /// If the address cannot be bound.
@@ -58,7 +61,7 @@ impl Relay {
         self.listeners.spawn(async move {
             loop {
                 match listener.accept().await {
-                    // a failure closes the connection, which informs both ends
+                    // Errors can be ignored, because both peers see the connection close.
                     Ok((near, _)) => drop(tokio::spawn(connect(Arc::clone(&shared), near, target, site))),
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 }
@@ -77,7 +80,8 @@ async fn connect(shared: Arc<RelayShared>, mut near: TcpStream, target: SocketAd
     tokio::try_join!(carry(links, (from, to), near_in, far_out), carry(links, (to, from), far_in, near_out)).map(drop)
 }
 
-/// Carries one direction of a connection until its end has arrived.
+/// Forwards one direction of a connection, with the link's delay, until the input is closed and all data has been
+/// delivered.
 async fn carry(
     links: &SiteLinks,
     (from, to): (usize, usize),
@@ -95,7 +99,8 @@ async fn carry(
     };
     let writing = async {
         while let Some((arrival, chunk)) = arriving.recv().await {
-            // a timer would round even a past instant up to the next millisecond
+            // Skip the timer if the data is already due, because a timer rounds even a past instant up to the next
+            // millisecond.
             if arrival > Instant::now() {
                 sleep_until(arrival).await;
             }
@@ -112,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// The virtual milliseconds until two connections have each carried this many bytes.
+    /// Returns the virtual time, in milliseconds, that two concurrent connections take to transfer `bytes` each.
     async fn transfer_ms(bandwidth: Option<&str>, bytes: usize) -> u128 {
         let (links, began) = (SiteLinks::new(Topology::parse("70ms", bandwidth).unwrap()), Instant::now());
         let (sent, mut first, mut second) = (b"0123456789".repeat(bytes / 10), Vec::new(), Vec::new());

@@ -7,7 +7,7 @@ use std::time::Duration;
 const SITES_DEFAULT: usize = 3;
 const SITES_MAX: usize = 5;
 const RTT_MAX: Duration = Duration::from_millis(500);
-/// A slower link cannot carry the heartbeats.
+/// The minimum bandwidth, in bytes per second. A slower link cannot carry the heartbeats.
 const BANDWIDTH_MIN: u64 = 100_000;
 
 /// The links between the sites. Sites are counted from 0 here, and from 1 on the command line.
@@ -31,7 +31,7 @@ impl Topology {
         self.rtt.is_some() || self.bandwidth.is_some()
     }
 
-    /// The site of the node or validator at this position.
+    /// Returns the site of the node or validator with this index.
     #[must_use]
     pub fn site_of(&self, position: usize) -> usize {
         let delayed = self.rtt.iter().flat_map(|rtt| rtt.pairs.keys());
@@ -63,7 +63,7 @@ impl Topology {
     /// A topology from the values of `--rtt` and `--bandwidth`.
     ///
     /// # Errors
-    /// What is wrong with a value.
+    /// Returns a message that explains why a value is invalid.
     pub fn parse(rtt: &str, bandwidth: Option<&str>) -> Result<Self, String> {
         let bandwidth = bandwidth.map(|text| PerLink::parse(text, bytes_per_second)).transpose()?;
         Ok(Self { rtt: Some(PerLink::parse(rtt, round_trip)?), bandwidth })
@@ -73,7 +73,7 @@ impl Topology {
 #[derive(Debug, Clone)]
 struct PerLink<T> {
     default: Option<T>,
-    /// The lower site comes first.
+    /// The values for specific links, keyed by site pair with the lower site first.
     pairs: BTreeMap<(usize, usize), T>,
     text: String,
 }
@@ -109,7 +109,7 @@ fn pair(text: &str) -> Result<(usize, usize), String> {
     }
 }
 
-/// A number without a unit is in milliseconds.
+/// Parses a round-trip time. A number without a unit is in milliseconds.
 fn round_trip(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(text).ok());
     time.filter(|time| *time <= RTT_MAX)

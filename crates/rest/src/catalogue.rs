@@ -1,4 +1,4 @@
-//! The catalogue of errors, to which the `type` of every problem points.
+//! Serves the error catalogue, to which the `type` field of every error response links.
 
 use axum::Json;
 use proto::Problem;
@@ -15,7 +15,7 @@ use crate::request::PathParameter;
 pub struct CatalogueView {
     advice: &'static str,
     code: u16,
-    /// `none` or `unknown`.
+    /// Whether the failed request took effect: `none` or `unknown`.
     effect: &'static str,
     family: &'static str,
     /// The gRPC status.
@@ -24,7 +24,7 @@ pub struct CatalogueView {
     http: u16,
     meaning: &'static str,
     name: &'static str,
-    /// `never`, `later` or `elsewhere`.
+    /// Whether a retry can help: `never`, `later` or `elsewhere`.
     retry: &'static str,
 }
 

@@ -1,7 +1,8 @@
-//! Refuses what a route does not declare, before its handler runs: a parameter, a field of a form, a body, an encoding.
+//! Middleware that refuses a request with an undeclared query parameter, form field, body or encoding before the
+//! handler runs.
 //!
-//! A route of an API declares them in its OpenAPI document. One that declares nothing takes nothing, so no route can forget to
-//! refuse. The fields of JSON are checked where it is read, by [`crate::json_body`].
+//! An API route declares its inputs in the OpenAPI document. A route without a declaration accepts no inputs, so the
+//! check cannot be omitted by accident. JSON fields are checked during parsing, by [`crate::json_body`].
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -21,23 +22,23 @@ use crate::problem::HttpFailure;
 
 /// The largest form, in bytes. It has to hold a transaction in hexadecimal.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
-/// The largest body that may turn out to say nothing, in bytes.
+/// The size limit, in bytes, of a placeholder body such as `{}` on a route that accepts no body.
 const EMPTY_BYTES_MAX: usize = 64;
-/// How long one of these may take to arrive.
+/// The timeout for receiving a form or a placeholder body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The body that a route takes.
+/// The kind of request body that a route accepts.
 #[derive(Debug, Clone, Copy)]
 pub enum DeclaredBody {
-    /// None, or one that says nothing, such as `{}`.
+    /// No body, or an empty placeholder such as `{}`.
     None,
-    /// A form with these fields. A name that ends with `*` stands for all that begin so.
+    /// A form with these fields. A trailing `*` matches every field name with that prefix.
     Form(&'static [&'static str]),
-    /// One that its handler reads.
+    /// A body that the route's handler reads and validates.
     Other,
 }
 
-/// What the routes of a router take.
+/// The query parameters and bodies that each route of a router accepts.
 #[derive(Debug, Default)]
 pub struct DeclaredRoutes(Vec<DeclaredRoute>);
 
@@ -46,12 +47,12 @@ struct DeclaredRoute {
     method: String,
     path: String,
     parameters: Vec<String>,
-    /// The parameters that may come more than once.
+    /// The query parameters that may be repeated.
     lists: Vec<String>,
     body: DeclaredBody,
 }
 
-/// Lets the routes that a router has so far take only what is declared. `declare` is called at the first request.
+/// Makes the routes already added to `router` refuse undeclared inputs. `declare` is called on the first request.
 pub fn declared_only<S: Clone + Send + Sync + 'static>(
     router: Router<S>,
     declare: impl FnOnce() -> DeclaredRoutes + Send + 'static,
@@ -64,7 +65,7 @@ pub fn declared_only<S: Clone + Send + Sync + 'static>(
 }
 
 impl DeclaredRoutes {
-    /// The operations of a document.
+    /// Collects the route declarations from an OpenAPI document.
     #[must_use]
     pub fn of(document: &utoipa::openapi::OpenApi) -> Self {
         let paths = serde_json::to_value(&document.paths).unwrap_or_default();
@@ -87,7 +88,7 @@ impl DeclaredRoutes {
         Self(routes)
     }
 
-    /// Declares a route that is in no document.
+    /// Declares an additional route that is not in the OpenAPI document.
     #[must_use]
     pub fn with(mut self, method: &str, path: &str, parameters: &[&str], body: DeclaredBody) -> Self {
         let parameters = parameters.iter().map(|name| (*name).to_owned()).collect();
@@ -129,7 +130,7 @@ impl DeclaredRoutes {
         Ok(Request::from_parts(parts, body))
     }
 
-    /// As the router chooses: a fixed segment before a variable one.
+    /// Finds the declaration for a request. Like the router, prefers a literal path segment to a variable segment.
     fn route(&self, method: &Method, path: &str) -> Option<&DeclaredRoute> {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
         let fits = |route: &&DeclaredRoute| {
@@ -145,7 +146,7 @@ async fn read(body: Body, bytes_max: usize) -> Option<Bytes> {
     timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await.ok()?.ok()
 }
 
-/// Checks a query or a form.
+/// Checks a URL-encoded query or form for unknown names, duplicates and invalid UTF-8.
 fn check_pairs(kind: &str, encoded: &[u8], known: &[impl AsRef<str>], lists: &[String]) -> Result<(), Problem> {
     let mut seen = std::collections::BTreeSet::new();
     for pair in encoded.split(|byte| *byte == b'&') {
@@ -154,7 +155,7 @@ fn check_pairs(kind: &str, encoded: &[u8], known: &[impl AsRef<str>], lists: &[S
         if !known.iter().map(AsRef::as_ref).any(is_named) {
             return Err(unknown_name(kind, &name, known));
         }
-        // otherwise it would be read with replacement characters
+        // Refuse invalid UTF-8, which would otherwise be decoded with replacement characters.
         if percent_encoding::percent_decode(pair).decode_utf8().is_err() {
             return Err(Problem::bad_request(shortened(&name), "is not UTF-8: for example, encode ü as %C3%BC"));
         }
@@ -165,10 +166,10 @@ fn check_pairs(kind: &str, encoded: &[u8], known: &[impl AsRef<str>], lists: &[S
     Ok(())
 }
 
-/// Other headers are ignored, because proxies add their own.
+/// Refuses compressed bodies and dry-run headers. Other headers are ignored, because proxies add their own.
 fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
     let is_plain = |value: &header::HeaderValue| {
-        // some clients name their charset here
+        // Some clients put their charset in `Content-Encoding`.
         [&b""[..], b"identity", b"utf-8", b"utf8"].iter().any(|plain| value.as_bytes().eq_ignore_ascii_case(plain))
     };
     if !headers.get_all(header::CONTENT_ENCODING).iter().all(is_plain) {

@@ -1,4 +1,4 @@
-//! Serves a server's OpenAPI document, and Swagger UI as the page to try it. The page loads nothing from elsewhere.
+//! Serves a server's OpenAPI document, and Swagger UI for trying out the API. Swagger UI loads no external resources.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,7 @@ use crate::declared::{DeclaredRoutes, declared_only};
 use crate::problem::{HttpFailure, PROBLEM_JSON, ProblemDetails};
 use crate::request::PathParameter;
 
-/// Swagger UI uses inline styles, and pictures in `data:` addresses.
+/// The Content Security Policy for Swagger UI, which needs inline styles and `data:` images.
 const PAGE_POLICY: &str =
     "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
 
@@ -26,13 +26,15 @@ const PAGE_POLICY: &str =
 #[openapi(paths(catalogue::list_errors, catalogue::explain_error), components(schemas(ProblemDetails)))]
 struct SharedDocument;
 
-/// The routes `/openapi.json`, `/docs/` and `/v1/errors`. `document` is called at the first request for it.
+/// Returns the routes `/openapi.json`, `/docs/` and `/v1/errors`. `document` is called on the first request for the
+/// OpenAPI document.
 pub fn described<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::openapi::OpenApi) -> Router<S> {
     let text = Arc::new(LazyLock::new(move || complete(document())));
     let errors = Router::new()
         .route("/v1/errors", get(catalogue::list_errors))
         .route("/v1/errors/{code}", get(catalogue::explain_error));
-    // the rest are files, to whose addresses browsers and generators add parameters of their own
+    // The remaining routes serve files and accept any query, because browsers and code generators add their own
+    // parameters.
     declared_only(errors, || DeclaredRoutes::of(&SharedDocument::openapi()))
         .route(
             "/openapi.json",
@@ -43,7 +45,8 @@ pub fn described<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::ope
         .route("/docs/{file}", get(async |PathParameter(file): PathParameter| page_file(&file)))
 }
 
-/// Adds the routes of errors, and to every operation the response of a failure.
+/// Adds the error catalogue's routes to the document, gives every operation a default error response, and serialises
+/// the result.
 fn complete(mut document: utoipa::openapi::OpenApi) -> Bytes {
     document.merge(SharedDocument::openapi());
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
@@ -82,7 +85,8 @@ fn name_array_alternatives(schemas: &mut Map<String, Value>) {
     schemas.extend(arrays);
 }
 
-/// utoipa gives unsigned integers the formats of signed ones, which hold only half of their range.
+/// Corrects the format and maximum of an unsigned integer schema. utoipa uses the signed formats, which cover only half
+/// of the range.
 fn widen_unsigned(schema: &mut Value) {
     if schema["minimum"] != 0 || schema.get("maximum").is_some() {
         return;

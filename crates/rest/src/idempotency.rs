@@ -1,8 +1,9 @@
-//! `Idempotency-Key`, after the IETF draft of that name: a key stands for one request of one client.
+//! Implements the `Idempotency-Key` header, following the IETF draft of that name. A key identifies one request of one
+//! client.
 //!
-//! Keys are remembered in memory, by one process. That is enough, because nothing settles twice without them either: a
-//! transaction has one outcome, and a reference one settlement. For the same reason, a repeat that arrives while the first
-//! request runs is served instead of refused.
+//! Keys are cached only in the memory of one process. This is sufficient because nothing settles twice even without a
+//! key: a transaction has one outcome, and a reference has one settlement. For the same reason, a retry that arrives
+//! while the first request is in flight is served instead of refused.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,20 +18,20 @@ use tokio::time::Instant;
 
 use crate::problem::Transient;
 
-/// The header.
+/// The name of the `Idempotency-Key` request header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// Marks the answer to a request that was answered before.
+/// The header that marks the response to a repeat of a completed request.
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
-/// A key is remembered for at least this long, unless memory runs out first.
+/// The minimum time for which a key is cached, unless the memory limit is reached first.
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
-/// Memory of one generation of keys, in bytes: 100,000 keys without responses.
+/// The memory limit of one cache generation, in bytes. It fits 100,000 keys without responses.
 const GENERATION_BYTES: usize = 100_000 * KEY_BYTES;
 /// Approximate memory of a key, in bytes.
 const KEY_BYTES: usize = 256;
-/// The largest response that is kept, in bytes. A request with a larger one is served again.
+/// The size limit of a cached response, in bytes. If the response is larger, a repeated request is executed again.
 const RESPONSE_BYTES_MAX: u16 = 16 * 1024;
 
-/// The keys that a server has seen.
+/// A server's cache of recently used idempotency keys.
 #[derive(Debug)]
 pub struct IdempotencyKeys(Mutex<KeyGenerations>);
 
@@ -49,7 +50,7 @@ struct FirstUse {
     response: Option<(StatusCode, HeaderMap, Bytes)>,
 }
 
-/// A request with a key.
+/// A request's idempotency key, with the record of the key's first use.
 #[derive(Debug)]
 pub struct KeyUse {
     key: blake3::Hash,
@@ -64,7 +65,7 @@ impl Default for IdempotencyKeys {
 }
 
 impl IdempotencyKeys {
-    /// Binds a request's key, if it has one, to its payload. Each client has keys of its own.
+    /// Binds the request's idempotency key, if any, to its payload. Keys are scoped to the client.
     ///
     /// # Errors
     /// If the client has sent the key with another payload.
@@ -72,7 +73,7 @@ impl IdempotencyKeys {
         let Some(key) = headers.get(IDEMPOTENCY_KEY).map(|key| key.as_bytes()).filter(|key| !key.is_empty()) else {
             return Ok(None);
         };
-        // the draft writes keys in quotes, and most clients do not
+        // The IETF draft puts keys in quotes, but most clients omit them.
         let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
         let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
         let mut keys = self.lock();
@@ -85,7 +86,7 @@ impl IdempotencyKeys {
         Ok(Some(KeyUse { key, first }))
     }
 
-    /// Keeps the response for repeats of the request, unless it is large, a stream or [`Transient`].
+    /// Caches the response for repeats of the request, unless the response is large, streamed or [`Transient`].
     pub async fn keep(&self, used: KeyUse, response: Response) -> Response {
         let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX.into());
         if !is_small || response.extensions().get::<Transient>().is_some() {
@@ -98,7 +99,8 @@ impl IdempotencyKeys {
         Response::from_parts(parts, Body::from(body))
     }
 
-    /// For a server that keeps no responses, because it comes to the same final answer again: marks all but the first.
+    /// Marks every final response for a key after the first as replayed. Used by servers that recompute the same result
+    /// instead of caching responses.
     pub fn mark_repeat(&self, used: &KeyUse, response: &mut Response) {
         if response.extensions().get::<Transient>().is_some() {
             return;
@@ -118,7 +120,7 @@ impl IdempotencyKeys {
 }
 
 impl KeyUse {
-    /// The response to the first request with this key, if it was kept. It is marked as replayed.
+    /// Returns the cached response to the first request with this key, if any, marked as replayed.
     #[must_use]
     pub fn earlier_response(&self) -> Option<Response> {
         self.first.response.clone().map(|first| ([(REPLAYED, "true")], first.into_response()).into_response())

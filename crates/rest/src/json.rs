@@ -1,4 +1,4 @@
-//! Reads bodies of JSON, with or without a byte order mark, in memory that does not grow with the number of their values.
+//! Parses JSON request bodies, with or without a byte order mark. The number of values is limited to bound memory use.
 
 use std::fmt;
 
@@ -11,16 +11,17 @@ use serde_json::value::RawValue;
 
 use crate::request::unreadable;
 
-/// Most values in one object, with all that it contains. A node's largest request has fewer than half as many.
+/// The maximum number of JSON values in one object, including nested values. A node's largest request has fewer than
+/// half as many.
 const VALUES_MAX: usize = 200_000;
 
-/// Reads an object.
+/// Parses a request body that contains a JSON object.
 ///
 /// # Errors
-/// If it is not UTF-8, not JSON, not what is expected, or has too many values.
+/// If the body is not UTF-8, is not JSON, does not match `T`, or has too many values.
 pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     let bytes = without_mark(bytes)?;
-    // serde would take the items of an array for the fields, by their places
+    // Refuse arrays, because serde would map their items to struct fields by position.
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::bad_request("body", "is an array: send an object"));
     }
@@ -28,17 +29,17 @@ pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         let message = format!("the body has more than {VALUES_MAX} values: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message));
     }
-    // tracking the path is slower, and only an error needs it
+    // Parse again with field-path tracking only after an error, because tracking is slower.
     serde_json::from_slice(bytes).or_else(|_without_path| {
         expect_utf8(bytes)?;
         Ok(Json::from_bytes(bytes).map_err(|rejection| unreadable::<serde_json::Error>("body", &rejection))?.0)
     })
 }
 
-/// The items of an array, unread. `None` if it has more than `items_max`.
+/// Splits a JSON array into its unparsed items. Returns `None` if there are more than `items_max` items.
 ///
 /// # Errors
-/// If it is not UTF-8, not JSON, or no array.
+/// If the body is not UTF-8, not JSON, or not an array.
 pub fn json_items(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, Problem> {
     let bytes = without_mark(body)?;
     expect_utf8(bytes)?;
@@ -48,10 +49,11 @@ pub fn json_items(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, 
     Ok(items.map(|items| items.iter().map(|item| body.slice_ref(item.get().as_bytes())).collect()))
 }
 
-/// For a field with `#[serde(default, deserialize_with = …)]`: generated clients write `null` for what they leave out.
+/// Deserialises `null` as the default value, because generated clients send `null` for omitted fields. Use it with
+/// `#[serde(default, deserialize_with = …)]`.
 ///
 /// # Errors
-/// If it is neither `null` nor a value of the field.
+/// If the value is neither `null` nor a valid `T`.
 pub fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(field: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(field)?.unwrap_or_default())
 }
@@ -89,7 +91,7 @@ fn expect_utf8(bytes: &[u8]) -> Result<(), Problem> {
     std::str::from_utf8(bytes).map(drop).map_err(|fault| Problem::bad_request("body", format!("is not UTF-8: {fault}")))
 }
 
-/// The commas between values.
+/// Counts the commas in `json`. Commas inside strings are excluded only if the total reaches `VALUES_MAX`.
 fn commas(json: &[u8]) -> usize {
     let all = json.iter().filter(|byte| **byte == b',').count();
     if all < VALUES_MAX {

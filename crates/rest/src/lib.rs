@@ -1,5 +1,5 @@
-//! What the HTTP interfaces of nodes and desks share: errors as `application/problem+json`, the parts of requests,
-//! `Idempotency-Key`, and the OpenAPI document with its page.
+//! HTTP code shared by nodes and desks: `application/problem+json` errors, request extractors, `Idempotency-Key`
+//! handling, and the OpenAPI document with Swagger UI.
 //!
 //! Deliberately absent: sockets, TLS, and every route that needs a ledger.
 

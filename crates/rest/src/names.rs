@@ -1,11 +1,11 @@
-//! What is said about a name that a route does not know.
+//! Error messages and spelling suggestions for unknown parameter and field names.
 
 use proto::Problem;
 
-/// How much of a name is repeated to its sender.
+/// The maximum number of characters of an unknown name that an error message quotes.
 const NAME_CHARACTERS_MAX: usize = 64;
 
-/// The problem with an unknown `kind` of name, such as a parameter. It suggests the nearest known one.
+/// Creates the error for an unknown parameter or field name, and suggests the closest known name.
 pub(crate) fn unknown_name(kind: &str, name: &str, known: &[impl AsRef<str>]) -> Problem {
     let name = shortened(name);
     let advice = advice(&name, known);
@@ -27,7 +27,7 @@ pub(crate) fn shortened(name: &str) -> String {
     name.chars().take(NAME_CHARACTERS_MAX).collect()
 }
 
-/// The same for `dry_run`, `dryRun` and `dry-run`.
+/// Lowercases a name and removes its punctuation, so that `dry_run`, `dryRun` and `dry-run` compare equal.
 #[must_use]
 pub fn folded(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect()

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 /// The media type of RFC 9457.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
-/// An error.
+/// An error response in the format of RFC 9457.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = Problem)]
 pub struct ProblemDetails {
@@ -75,21 +75,21 @@ pub struct ResourceView {
     name: String,
 }
 
-/// Marks a response that a retry may change, so that it is not kept for an `Idempotency-Key`.
+/// Marks a response that a retry may change, so that it is not cached for an `Idempotency-Key`.
 #[derive(Debug, Clone, Copy)]
 pub struct Transient;
 
 impl ProblemDetails {
-    /// Whether its `resource` is of this kind.
+    /// Returns whether the error concerns a resource of this kind.
     #[must_use]
     pub fn is_about(&self, kind: &str) -> bool {
         self.resource.as_ref().is_some_and(|resource| resource.kind == kind)
     }
 
-    /// The error with this number of the catalogue.
+    /// Creates an error response from a code in the catalogue.
     ///
     /// # Panics
-    /// If the catalogue does not have the number.
+    /// If `code` is not in the catalogue.
     pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
         let entry = explain(code).expect("every number that the program uses is in the catalogue");
         Self {
@@ -117,7 +117,7 @@ impl ProblemDetails {
         self.effect == effect_name(Effect::Unknown)
     }
 
-    /// Whether a retry may end differently.
+    /// Whether a retry may have a different result.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         self.retry != retry_name(Retry::Never) || self.is_unknown()
@@ -150,7 +150,7 @@ impl From<&Rejection> for ProblemDetails {
 pub struct HttpFailure(pub Box<ProblemDetails>);
 
 impl HttpFailure {
-    /// The error with this number of the catalogue.
+    /// Creates an error response from a code in the catalogue.
     pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
         ProblemDetails::numbered(code, detail).into()
     }
@@ -188,25 +188,25 @@ impl IntoResponse for HttpFailure {
         if self.0.is_transient() {
             response.extensions_mut().insert(Transient);
         }
-        // for a layer that shows it in another form
+        // Attach the error, so that middleware can render it in another format.
         response.extensions_mut().insert(self);
         response
     }
 }
 
-/// A router's fallback.
+/// The fallback handler for unknown paths, which responds with 404.
 pub async fn no_such_path(uri: Uri) -> HttpFailure {
     Problem::not_found("path", uri.path().to_owned()).into()
 }
 
-/// A router's fallback for methods. The router adds the `Allow` header.
+/// The fallback handler for unsupported methods, which responds with 405. The router adds the `Allow` header.
 pub async fn no_such_method(method: Method, uri: Uri) -> HttpFailure {
     let problem = Problem::new(ProblemKind::Unsupported, format!("{} does not support {method}", uri.path()));
     // a retry on another node would fail as well
     ProblemDetails { status: 405, retry: retry_name(Retry::Never), ..(&problem).into() }.into()
 }
 
-/// Whether a retry can help, as a word.
+/// Returns the value of the JSON field `retry`.
 #[must_use]
 pub const fn retry_name(retry: Retry) -> &'static str {
     match retry {
@@ -216,7 +216,7 @@ pub const fn retry_name(retry: Retry) -> &'static str {
     }
 }
 
-/// The effect of a failed request, as a word.
+/// Returns the value of the JSON field `effect`.
 #[must_use]
 pub const fn effect_name(effect: Effect) -> &'static str {
     match effect {

@@ -1,4 +1,4 @@
-//! The parts of requests. Whatever is wrong with one is answered with a problem that names the field.
+//! Extractors for the parts of an HTTP request. Invalid input produces an error response that names the field.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -18,7 +18,7 @@ use crate::problem::HttpFailure;
 #[derive(Debug, Clone, Copy)]
 pub struct ClientAddress(pub IpAddr);
 
-/// A query string.
+/// An extractor that deserialises the request's query string.
 #[derive(Debug)]
 pub struct QueryParameters<T>(pub T);
 
@@ -33,7 +33,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParameter
     }
 }
 
-/// The one variable part of a path.
+/// An extractor for the single variable segment of a route's path.
 #[derive(Debug)]
 pub struct PathParameter(pub String);
 
@@ -49,12 +49,13 @@ impl<S: Send + Sync> FromRequestParts<S> for PathParameter {
 /// Parses the text of a field.
 ///
 /// # Errors
-/// If it is not a valid value.
+/// If the text is not a valid value of type `T`.
 pub fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
     text.parse().map_err(|fault: T::Err| Problem::bad_request(field, fault.to_string()))
 }
 
-/// The problem with a part of the request, by the name of the invalid field, or by `whole` if no single field is at fault.
+/// Converts a deserialisation failure into a `BadRequest` error that names the invalid field, or `request_part` if no
+/// single field is at fault.
 pub(crate) fn unreadable<E: Error + 'static>(whole: &str, rejection: &(dyn Error + 'static)) -> Problem {
     let mut reasons = std::iter::successors(Some(rejection), |reason| (*reason).source());
     match reasons.find_map(|reason| reason.downcast_ref::<serde_path_to_error::Error<E>>()) {
@@ -66,7 +67,7 @@ pub(crate) fn unreadable<E: Error + 'static>(whole: &str, rejection: &(dyn Error
     }
 }
 
-/// Adds the nearest known name to what serde says about an unknown one.
+/// Rewrites serde's message about an unknown field or variant to suggest the closest known name.
 fn with_advice(reason: String) -> String {
     let advised = |kind: &str, start: &str| {
         let rest = reason.strip_prefix(start)?;

@@ -1,4 +1,4 @@
-//! Times in queries: ISO 8601, with any zone.
+//! Parses ISO 8601 times in query parameters, with any UTC offset.
 
 use chrono::NaiveDate;
 use ledger::LogTime;
@@ -7,10 +7,10 @@ use proto::Problem;
 const FORMS: &str = "is not a valid date or time: use a format such as 2026-12-24, 2026-12-24T17:00:00Z or \
      2026-12-24T21:00:00.000+04:00";
 
-/// The first log time that is not before a date or a time. Without a zone, it is in UTC.
+/// Parses a date or time into a log time, rounded up to the millisecond. The default time zone is UTC.
 ///
 /// # Errors
-/// If any of the text is not understood.
+/// If any part of the text cannot be parsed.
 pub fn parsed_time(field: &str, text: &str) -> Result<LogTime, Problem> {
     let text = text.trim().to_ascii_uppercase().replace('\u{2212}', "-");
     let millis = unix_millis(&mut TimeText(&text)).ok_or_else(|| Problem::bad_request(field, FORMS))?;
@@ -32,7 +32,7 @@ fn unix_millis(text: &mut TimeText<'_>) -> Option<i64> {
     Some(day.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis() + time - text.offset()?)
 }
 
-/// What is not read yet.
+/// A parser for times, which holds the remaining input.
 struct TimeText<'a>(&'a str);
 
 impl TimeText<'_> {
@@ -46,7 +46,7 @@ impl TimeText<'_> {
         number.parse().ok()
     }
 
-    /// The minutes or seconds that follow, with or without a colon.
+    /// Parses the next two-digit component (minutes or seconds), with or without a leading colon.
     fn next_part(&mut self) -> Option<i64> {
         let mut after = Self(self.0);
         after.skip(":");
@@ -55,7 +55,7 @@ impl TimeText<'_> {
         Some(part.into())
     }
 
-    /// In milliseconds, rounded up.
+    /// Parses a time of day into milliseconds since midnight, rounded up.
     fn time_of_day(&mut self) -> Option<i64> {
         let hour = i64::from(self.number(2)?);
         let minute = self.next_part();
@@ -69,16 +69,16 @@ impl TimeText<'_> {
         }
         let (minute, second) = (minute.unwrap_or(0), second.unwrap_or(0));
         let time = ((hour * 60 + minute) * 60 + second) * 1_000 + millis;
-        // a leap second, and the end of a day
+        // Allow a leap second, and 24:00:00 for the end of a day.
         (minute < 60 && second <= 60 && (hour < 24 || time == 86_400_000)).then_some(time)
     }
 
-    /// All the rest, as milliseconds ahead of UTC.
+    /// Parses the remaining input as a UTC offset, in milliseconds ahead of UTC.
     fn offset(&mut self) -> Option<i64> {
         if ["", "Z", "UTC", "GMT"].contains(&self.0.trim_start()) {
             return Some(0);
         }
-        // a query turns a plus that is not escaped into a space
+        // URL decoding turns an unescaped plus sign into a space.
         let has_space = self.0.starts_with(' ');
         self.0 = self.0.trim_start_matches(' ');
         let sign = if self.skip("-") { -1 } else { (self.skip("+") || has_space).then_some(1)? };

@@ -1,7 +1,8 @@
 //! Safe wrappers for the parts of RocksDB's checksum API that the `rocksdb` crate does not expose.
 //!
-//! This is the only crate of the workspace with unsafe code. Every function borrows a RocksDB object for the duration of the
-//! call, copies the results into Rust values, and frees what the C API allocated. No pointer leaves this crate.
+//! This crate isolates the workspace's unsafe RocksDB calls. Every function borrows a RocksDB object for the duration
+//! of the call, copies the results into Rust values, and frees the memory that the C API allocated. No pointer leaves
+//! this crate.
 
 use std::ffi::{CStr, c_char};
 use std::ptr::null_mut;
@@ -33,10 +34,10 @@ pub fn enable(options: &mut Options) {
     }
 }
 
-/// Lists the live SST files. It does not flush, so it can be called during a write.
+/// Lists the database's current SST files. Does not flush, so it can be called during a write.
 ///
 /// # Errors
-/// RocksDB's status as text.
+/// Returns RocksDB's error message if the files cannot be listed.
 pub fn table_files(database: &DB) -> Result<Vec<TableFile>, String> {
     // SAFETY: `database` outlives the call, which is thread-safe. `list` is used only if there was no error, only with indexes
     // below its count, and not after it is destroyed.
@@ -56,10 +57,10 @@ pub fn table_files(database: &DB) -> Result<Vec<TableFile>, String> {
     }
 }
 
-/// Reads every block of every live SST file, including indexes and filters, and verifies the block's checksum.
+/// Reads every block of every current SST file, including indexes and filters, and verifies the block's checksum.
 ///
 /// # Errors
-/// RocksDB's status as text. It starts with `Corruption` if a checksum does not match.
+/// Returns RocksDB's error message, which starts with `Corruption` if a checksum does not match.
 pub fn verify_blocks(database: &DB) -> Result<(), String> {
     let mut error = null_mut();
     // SAFETY: `database` outlives the call, which is thread-safe, and only RocksDB sets `error`.

@@ -1,9 +1,10 @@
-//! Processors: heavy or blocking work runs here, so that the async runtime only moves bytes.
+//! Thread pools for CPU-intensive or blocking work, so that the async runtime only handles I/O.
 //!
-//! There are two kinds of work, each with its own threads. A *job* may block (disk) and may hold locks. It gets a thread
-//! of the runtime's blocking pool, at normal priority: a lock holder without a processor stops everybody who waits for the
-//! lock. The parts of a *parallel loop* only compute, and share one thread per core. If both used the threads of the cores,
-//! a job that waits for its loop could be made to run another job on the same stack while it holds locks.
+//! There are two kinds of work, each with its own threads. A *job* may block on the disk and may hold locks. Jobs run
+//! on the runtime's blocking pool at normal priority, because a lock holder that is starved of CPU time stalls every
+//! thread that waits for the lock. The iterations of a *parallel loop* only compute, and share one thread per core. If
+//! both kinds shared those threads, a job that waits for its loop could be made to run another job on the same stack
+//! while it holds locks.
 
 use std::any::Any;
 use std::fmt::{self, Debug};
@@ -21,7 +22,8 @@ pub trait Compute: Send + Sync + Debug + 'static {
     /// and after the job in simulation.
     fn execute(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Starts a job that only saves later work. Nobody waits for it to begin, so a simulation may run it late.
+    /// Starts an optional job that precomputes later work. No caller waits for the job to start, so a simulation may
+    /// delay it.
     fn speculate(&self, job: Box<dyn FnOnce() + Send>) {
         self.execute(job);
     }
@@ -47,31 +49,31 @@ async fn offload_erased(compute: &dyn Compute, job: Box<dyn FnOnce() -> AnyResul
     let (sender, receiver) = oneshot::channel();
     compute.execute(Box::new(move || {
         let result = catch_unwind(AssertUnwindSafe(job));
-        // if the caller has dropped the future, only the job's effects were wanted
+        // If the caller has dropped the future, the result is no longer needed.
         drop(sender.send(result));
     }));
     match receiver.await {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => resume_unwind(panic),
-        // the runtime is shutting down and dropped the job unrun: this task is about to be dropped too
+        // The runtime is shutting down and dropped the job without running it. This task is about to be dropped too.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Production: tokio's blocking threads for jobs, one thread per core for parallel loops.
+/// The production [`Compute`]. It runs jobs on tokio's blocking threads, and parallel loops on one thread per core.
 pub struct ThreadPool {
     cores: rayon::ThreadPool,
 }
 
 impl ThreadPool {
-    /// A pool whose parallel loops use this many threads (0: one per core).
+    /// Creates a pool that runs parallel loops on `threads` threads, or on one thread per core if `threads` is 0.
     ///
     /// # Errors
-    /// When the operating system refuses a thread.
+    /// If the operating system cannot create a thread.
     pub fn new(threads: usize) -> std::io::Result<Self> {
         let builder = rayon::ThreadPoolBuilder::new().num_threads(threads);
         let builder = builder.thread_name(|index| format!("compute-{index}"));
-        // when cores are scarce, threads that move bytes or wait for one small result run before long computations
+        // Lower the priority, so that I/O threads and short tasks run before long computations when cores are scarce.
         let builder = builder.start_handler(|_| Priority::Reduced.apply_to_thread());
         let cores = builder.build().map_err(std::io::Error::other)?;
         Ok(ThreadPool { cores })
@@ -91,13 +93,13 @@ impl Compute for ThreadPool {
     }
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
-        // a single part runs here, so that it does not queue for a core behind other loops
+        // Run a single iteration on the calling thread, so that it does not queue behind other loops.
         if count == 1 {
             return job(0);
         }
         let stage = stages::current();
         let parts = || (0..count).into_par_iter().for_each(|index| stages::within(stage, || job(index)));
-        // the parts account for this time
+        // Do not charge the wait to a stage, because the iterations record their own time.
         stages::within(None, || self.cores.install(parts));
     }
 }

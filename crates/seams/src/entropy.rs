@@ -11,11 +11,12 @@ pub trait Entropy: Send + Sync + Debug + 'static {
     fn fill(&self, buffer: &mut [u8]);
 }
 
-/// Shorter draws are numbers and jitter, not keys.
+/// The minimum length of a key, in bytes. Shorter requests for random bytes are for numbers and jitter.
 const KEY_BYTES: usize = 16;
 
-/// The operating system's generator, which is fit for keys. Draws shorter than a key, of which every transaction makes some,
-/// come from a thread-local generator that the system's generator seeds. This saves a system call for each of them.
+/// The operating system's random number generator, which is suitable for keys. Every transaction makes some requests
+/// that are shorter than a key. To save a system call each, those use a thread-local generator that the operating
+/// system seeds.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsEntropy;
 

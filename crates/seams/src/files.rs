@@ -1,4 +1,4 @@
-//! Files that are replaced as a whole. A crash leaves the old content or the new one, and never a part of it.
+//! Atomic file replacement. After a crash, a file has either its old or its new content, never a partial write.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -7,24 +7,25 @@ use std::path::{Path, PathBuf};
 
 /// The suffix of a file's name while its content is being written.
 const PARTIAL: &str = ".partial";
-/// The same suffix in release 0.1.0.
+/// The suffix that release 0.1.0 used for a file that is being written.
 const PARTIAL_LEGACY: &str = ".unfinished";
 
 /// A large file is synced after each step of this size. Syncing it all at once would stall other syncs on the same disk.
 pub const SYNC_STEP_BYTES: usize = 1 << 20;
 
-/// Replaces a file, or creates it. The content is durable when this returns. Everybody whom the process's umask permits may read it.
+/// Atomically replaces or creates a file. The content is durable when this function returns. The process's umask
+/// determines the permissions.
 ///
 /// # Errors
-/// If the file cannot be written. The old one is then still there.
+/// If the file cannot be written. The old file is then unchanged.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with_mode(path, content, 0o666)
 }
 
-/// As [`replace`], with the permissions of the new file.
+/// Atomically replaces or creates a file, and gives it the permissions `mode`.
 ///
 /// # Errors
-/// As [`replace`].
+/// If the file cannot be written. See [`replace`].
 pub fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     replace_by(path, mode, |file| {
         let (steps, rest) = content.as_chunks::<SYNC_STEP_BYTES>();
@@ -33,10 +34,10 @@ pub fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<(
     })
 }
 
-/// As [`replace_with_mode`], for content that is written piece by piece.
+/// Atomically replaces or creates a file with the permissions `mode`. The callback `fill` writes the content.
 ///
 /// # Errors
-/// As [`replace`], or the error of `fill`.
+/// If the file cannot be written, or `fill` fails.
 pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let partial = partial_of(path);
     let write = || {
@@ -47,20 +48,22 @@ pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Re
         fs::rename(&partial, path)
     };
     if let Err(fault) = write() {
-        // a full disk needs the space; if removing fails, nothing is worse than before
+        // Remove the partial file in case the disk is full. A failure to remove it is harmless.
         let _removed = fs::remove_file(&partial);
         return Err(fault);
     }
     sync_directory_of(path)
 }
 
-/// Changes a file that people look after, or creates it with `mode`. It keeps its symbolic and hard links, its permissions, and its
-/// owner as far as the process may. `change` gets the content, which is empty for a new file, and other calls wait meanwhile.
+/// Edits a user-maintained file, or creates it with `mode`. Preserves symbolic and hard links, permissions and, where
+/// permitted, ownership. `change` receives the current content, which is empty for a new file. Concurrent edits wait on
+/// a file lock.
 ///
-/// A file that has hard links, is mounted by itself, or is in a read-only directory is written in place, which is not atomic.
+/// A file that has hard links, is itself a mount point, or is in a read-only directory is overwritten directly, which
+/// is not atomic.
 ///
 /// # Errors
-/// As [`replace`], or the error of `change`.
+/// If the file cannot be read or written, or `change` fails.
 pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
     let (target, mut locked) = lock_target(path, mode)?;
     let (found, mut old) = (locked.metadata()?, Vec::new());
@@ -76,7 +79,7 @@ pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec
         return in_place();
     }
     let replaced = replace_by(&target, 0o600, |file| {
-        // only root may give a file away, and others only to a group of their own
+        // Only root may change a file's owner. Other users may only change the group, to a group that they belong to.
         drop(fchown(&*file, Some(found.uid()), Some(found.gid())).or_else(|_| fchown(&*file, None, Some(found.gid()))));
         file.set_permissions(found.permissions())?;
         file.write_all(&new)
@@ -88,22 +91,22 @@ pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec
     replaced.or_else(|fault| if is_fixed(&fault) { in_place() } else { Err(fault) })
 }
 
-/// The file that a path leads to, locked. It is created if it is missing.
+/// Opens and locks the file at `path`, creating it if it is missing. Returns the canonical path and the locked file.
 fn lock_target(path: &Path, mode: u32) -> io::Result<(PathBuf, File)> {
     loop {
-        // some network file systems lock only what is open for writing
+        // Some network file systems can lock only files that are open for writing.
         let writable = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(mode).open(path);
         let file = writable.or_else(|fault| File::open(path).or(Err(fault)))?;
         file.lock().or_else(|fault| if fault.kind() == io::ErrorKind::Unsupported { Ok(()) } else { Err(fault) })?;
         let target = fs::canonicalize(path)?;
-        // whoever had the lock before may have replaced the file
+        // The previous lock holder may have replaced the file.
         if fs::metadata(&target)?.ino() == file.metadata()?.ino() {
             return Ok((target, file));
         }
     }
 }
 
-/// Removes what an interrupted [`replace`] has left in a directory.
+/// Removes the temporary files that interrupted calls to [`replace`] have left in a directory.
 ///
 /// # Errors
 /// If the directory cannot be read, or a file in it cannot be removed.
@@ -118,7 +121,7 @@ pub fn remove_partial(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the names in a file's directory durable.
+/// Syncs the parent directory of `path`, which makes its directory entries durable.
 ///
 /// # Errors
 /// If the directory cannot be synced.
@@ -136,7 +139,7 @@ fn partial_of(path: &Path) -> PathBuf {
 /// Removes a file or a whole directory, if it exists.
 ///
 /// # Errors
-/// If it exists and cannot be removed.
+/// If `path` exists and cannot be removed.
 pub fn remove(path: &Path) -> io::Result<()> {
     if path.is_dir() { fs::remove_dir_all(path) } else { remove_if_exists(path) }
 }
@@ -148,10 +151,11 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Reads a text file that people may have saved with an editor: UTF-8, or UTF-16 with a byte order mark. The mark is left out.
+/// Reads a text file that a user may have saved with an editor: UTF-8, or UTF-16 with a byte order mark. Strips any
+/// byte order mark.
 ///
 /// # Errors
-/// If the file cannot be read, or is no such text. The error quotes nothing of it.
+/// If the file cannot be read, or is neither UTF-8 nor UTF-16. The error never quotes the file's content.
 pub fn read_text(path: &Path) -> io::Result<String> {
     let bytes = read_limited(path)?;
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| match rest.as_chunks() {
@@ -168,12 +172,13 @@ pub fn read_text(path: &Path) -> io::Result<String> {
     })
 }
 
-/// Reads a file that people write, such as settings, keys or names. A device or a huge file is refused at once.
+/// Reads a user-supplied file, such as settings, keys or an address book. A size limit guards against devices and huge
+/// files.
 ///
 /// # Errors
 /// If the file cannot be read, or is larger than 32 MiB.
 pub fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
-    /// Room for an address book of 300,000 parties.
+    /// The file size limit, which fits an address book of 300,000 parties.
     const BYTES_MAX: u64 = 32 << 20;
     let (mut file, mut bytes) = (fs::File::open(path)?.take(BYTES_MAX + 1), Vec::new());
     file.read_to_end(&mut bytes)?;
@@ -199,7 +204,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("kept.txt");
         replace(&path, b"old").unwrap();
-        // an interrupted attempt
+        // Simulate an interrupted replacement.
         fs::write(partial_of(&path), "ha").unwrap();
         replace_with_mode(&path, b"new text", 0o600).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new text");

@@ -1,9 +1,10 @@
-//! The system's interfaces to the outside world: time, randomness, processors, tasks and the network; what it tells about itself
-//! ([`meters`], [`stages`], [`traces`]); files that are replaced as a whole; and child processes.
+//! The system's interfaces to the outside world: time, randomness, thread pools, tasks and the network. The crate also
+//! provides telemetry ([`meters`], [`stages`], [`traces`]), atomic file replacement and child processes.
 //!
-//! Everything non-deterministic enters through one of the first five, so that the simulator can run production code
-//! unchanged and replay a whole cluster from one seed. Four of them have their production implementation here. That of the
-//! network is beside the servers (crate `node`). Disks have their own seam in crate `storage`.
+//! All non-determinism enters through the interfaces for time, randomness, thread pools, tasks and the network, so that
+//! the simulator can run production code unchanged and replay a whole cluster from one seed. Their production
+//! implementations are in this crate, except for the network's, which is in the `node` crate. The disk interface is in
+//! the `storage` crate.
 //!
 //! Deliberately absent: timers. Async code uses `tokio::time`, which the simulator pauses and steps.
 
@@ -22,9 +23,10 @@ pub mod tasks;
 pub mod traces;
 pub mod transport;
 
-/// For async functions that other crates await. By default, every crate that awaits an async function compiles its body
-/// again, with everything it calls: each binary and each test would compile the consensus library and the network once
-/// more. With this attribute the function returns a boxed future, which is compiled once, in its own crate.
+/// An attribute for async functions that other crates await. By default, every crate that awaits an async function
+/// recompiles its body and everything that it calls, so each binary and test would recompile the consensus library and
+/// the network code. With this attribute, the function returns a boxed future, which is compiled once, in its own
+/// crate.
 pub use async_recursion::async_recursion as compiled_once;
 pub use clock::{Clock, ShiftedClock, SystemClock};
 pub use compute::{Compute, Inline, ThreadPool, offload};

@@ -5,8 +5,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the histogram's buckets, from a look-up in memory to the longest time that a client waits. Most powers of
-/// ten have three, so a quantile is mostly known within a factor of two and a half.
+/// The upper bounds of the histogram buckets, ranging from an in-memory lookup to the longest client wait. Most powers
+/// of ten have three buckets, so a quantile is usually accurate to a factor of 2.5.
 pub const BOUNDS: [Duration; BOUNDED] = [
     Duration::from_micros(25),
     Duration::from_micros(100),
@@ -28,7 +28,7 @@ pub const BOUNDS: [Duration; BOUNDED] = [
 ];
 
 const BOUNDED: usize = 17;
-/// One more than the bounds, for times above the last bound.
+/// The number of histogram buckets: one per bound, plus one for durations above the last bound.
 const BUCKETS: usize = BOUNDED + 1;
 
 fn bucket_of(duration: Duration) -> usize {
@@ -39,7 +39,7 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A histogram of durations at one moment.
+/// A snapshot of a histogram of durations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Distribution {
     buckets: [u64; BUCKETS],
@@ -90,7 +90,8 @@ impl Durations {
         self.sum_nanos.fetch_add(nanos(duration), Ordering::Relaxed);
     }
 
-    /// A copy of the current counts. A duration that is recorded during the copy may be in only one of its bucket and the sum.
+    /// Returns a snapshot of the counts. A duration that is recorded concurrently may appear in its bucket but not in
+    /// the sum, or the reverse.
     #[must_use]
     pub fn distribution(&self) -> Distribution {
         Distribution {
@@ -102,7 +103,7 @@ impl Durations {
     }
 }
 
-/// A number of events.
+/// A thread-safe event counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 

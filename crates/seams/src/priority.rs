@@ -1,4 +1,4 @@
-//! CPU priorities: the policy by which work that no client waits for yields to commits.
+//! CPU priorities, which make background work yield to the commit path.
 //!
 //! A priority is a nice value relative to that of the process. Work at a lower priority uses any idle core at full speed, and keeps a
 //! guaranteed share when all cores are busy. See docs/decisions/0022-maintenance-runs-at-a-lower-priority.md.
@@ -24,7 +24,8 @@ static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 pub enum Priority {
     /// For work that has to keep pace with commits, such as flushing and proving. It gets a third of a normal thread's share.
     Reduced,
-    /// For work that can fall behind for minutes, such as merges, snapshots and backups. It gets a tenth of that share.
+    /// For work that can fall behind for minutes, such as merges, snapshots and backups. It gets a tenth of a normal
+    /// thread's CPU share.
     Background,
 }
 
@@ -34,7 +35,7 @@ pub fn enable() {
 }
 
 impl Priority {
-    /// Lowers the calling thread to this priority for the rest of its life.
+    /// Permanently lowers the calling thread to this priority.
     pub fn apply_to_thread(self) {
         let nice = match self {
             Self::Reduced => *NORMAL + 5,
@@ -67,7 +68,7 @@ impl Priority {
         };
         let builder = thread::Builder::new().name("background".to_owned());
         let spawn = || thread::scope(|scope| builder.spawn_scoped(scope, lowered).map(|thread| thread.join()));
-        // the new thread accounts for this time
+        // Do not charge the wait to a stage, because the new thread records its own time.
         match stages::within(None, spawn) {
             Ok(Ok(())) => {}
             Ok(Err(panic)) => resume_unwind(panic),

@@ -1,4 +1,4 @@
-//! Child processes that run until they are stopped: the one launcher of local clusters, fault runs and tests.
+//! Launches long-running child processes for local clusters, fault tests and other tests.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -9,12 +9,13 @@ use std::time::Duration;
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
-/// Pause between two checks whether a process has ended.
+/// The interval at which a process is polled to see whether it has exited.
 const POLL: Duration = Duration::from_millis(5);
 
-/// A child process. Dropping it kills the process and waits for its end.
+/// A child process. Dropping the value kills the process and waits for it to exit.
 ///
-/// Its standard input is a pipe from this process, so a role that was started with `--attached` also ends if this one is killed.
+/// The child's standard input is a pipe from the parent, so a child that was started with `--attached` also exits if
+/// the parent is killed.
 #[derive(Debug)]
 pub struct ChildProcess(Child);
 
@@ -22,16 +23,17 @@ impl ChildProcess {
     /// Starts a process whose output is appended to `log`.
     ///
     /// # Errors
-    /// If the log cannot be opened, or the program cannot be started.
+    /// If the log cannot be opened, or the process cannot be started.
     pub fn logged(command: &mut Command, log: &Path) -> io::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn().map(Self)
     }
 
-    /// Starts a process and waits for the first line of its standard output, which is empty if it ends without one.
+    /// Starts a process and waits for the first line of its standard output. The line is empty if the process exits
+    /// without output.
     ///
     /// # Errors
-    /// If the program cannot be started.
+    /// If the process cannot be started.
     pub fn announced(command: &mut Command) -> io::Result<(Self, String)> {
         let mut process = Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let mut line = String::new();
@@ -39,29 +41,30 @@ impl ChildProcess {
         Ok((process, line))
     }
 
-    /// The number by which the system knows the process.
+    /// Returns the process id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.0.id()
     }
 
-    /// Sends a signal. Not to be called once the exit status is known: the system may have reused the number.
+    /// Sends a signal to the process. Do not call this after the exit status has been read, because the process id may
+    /// have been reused.
     pub fn signal(&self, signal: Signal) {
-        // fails only if the process has ended
+        // Sending fails only if the process has already exited.
         kill_process(Pid::from_child(&self.0), signal).unwrap_or_default();
     }
 
-    /// Closes its standard input, which stops an attached role gracefully.
+    /// Closes the child's standard input, which gracefully stops a process that was started with `--attached`.
     pub fn close_input(&mut self) {
         drop(self.0.stdin.take());
     }
 
-    /// The exit status, if the process has ended.
+    /// Returns the exit status, if the process has exited.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().ok().flatten()
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     pub async fn exited(&mut self) -> ExitStatus {
         loop {
             if let Some(status) = self.exit_status() {
@@ -71,10 +74,10 @@ impl ChildProcess {
         }
     }
 
-    /// Closes its standard input, and blocks the thread until the process ends.
+    /// Closes the child's standard input, and blocks the thread until the child exits.
     ///
     /// # Errors
-    /// If the system does not know the process.
+    /// If the operating system has no such child process.
     pub fn wait(mut self) -> io::Result<ExitStatus> {
         self.0.wait()
     }
@@ -88,7 +91,7 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // the process may have ended already
+        // The process may already have exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }

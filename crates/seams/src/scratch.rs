@@ -1,4 +1,5 @@
-//! Private working directories. Each is removed when it is dropped, or, if its process died, when the next one is made beside it.
+//! Private temporary directories. A directory is removed on drop. If its process crashes, it is removed when another
+//! scratch directory is created in the same parent.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -17,7 +18,7 @@ pub struct ScratchDirectory {
 }
 
 impl ScratchDirectory {
-    /// Makes one below `parent`, which is created if it is missing.
+    /// Creates a scratch directory in `parent`, and creates `parent` if it is missing.
     ///
     /// # Errors
     /// If `parent` cannot be written.
@@ -25,7 +26,7 @@ impl ScratchDirectory {
         fs::create_dir_all(parent)?;
         for entry in fs::read_dir(parent)?.flatten() {
             if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
-                // it may be another user's
+                // Ignore errors, because the directory may belong to another user.
                 drop(fs::remove_dir_all(entry.path()));
             }
         }
@@ -36,14 +37,15 @@ impl ScratchDirectory {
         Ok(Self { path, _lock: lock })
     }
 
-    /// Valid until this is dropped.
+    /// Returns the directory's path, which is valid until this value is dropped.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// An empty directory may be about to be locked.
+/// Returns whether a scratch directory is unlocked and not empty. An empty directory may have just been created and be
+/// about to be locked.
 fn is_abandoned(path: &Path) -> bool {
     fs::read_dir(path).is_ok_and(|mut files| files.next().is_some())
         && File::open(path).is_ok_and(|directory| directory.try_lock().is_ok())
@@ -51,7 +53,7 @@ fn is_abandoned(path: &Path) -> bool {
 
 impl Drop for ScratchDirectory {
     fn drop(&mut self) {
-        // if this fails, it counts as abandoned
+        // If the removal fails, the directory is later cleaned up as abandoned.
         drop(fs::remove_dir_all(&self.path));
     }
 }

@@ -2,20 +2,20 @@
 
 use std::path::Path;
 
-/// One argument. It stays bare if no character has a meaning to the shell.
+/// Quotes one argument for a POSIX shell. An argument without special characters is left unquoted.
 #[must_use]
 pub fn word(text: &str) -> String {
     let is_plain = !text.is_empty() && text.chars().all(|it| it.is_alphanumeric() || "-_./:,+=@%".contains(it));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// Several arguments, separated by spaces.
+/// Quotes each argument for a POSIX shell, and joins the arguments with spaces.
 #[must_use]
 pub fn words(arguments: &[String]) -> String {
     arguments.iter().map(|argument| word(argument)).collect::<Vec<_>>().join(" ")
 }
 
-/// A file name, which must not be read as an option either.
+/// Quotes a path for a POSIX shell. A leading `-` is prefixed with `./`, so that the path is not read as an option.
 pub fn path(file: impl AsRef<Path>) -> String {
     let text = file.as_ref().to_string_lossy();
     word(&format!("{}{text}", if text.starts_with('-') { "./" } else { "" }))

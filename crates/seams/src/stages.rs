@@ -61,7 +61,7 @@ stages! {
     Compaction = "compaction",
     /// Making snapshots. On a prover, checkpoints.
     Snapshot = "snapshot",
-    /// Finding patterns and solving them.
+    /// Finding the patterns of proof obligations and solving them.
     Proving = "proving",
 }
 
@@ -70,20 +70,21 @@ struct StageTotals {
     wait_ns: AtomicU64,
 }
 
-/// Reading a thread's CPU time is a system call, which at every poll would cost a lone client 4 %. So one poll in this many is timed, at
-/// random, and counts for all of them.
+/// One poll in this many is timed, at random, and its time is multiplied by this weight. Reading a thread's CPU time is
+/// a system call, and doing so at every poll would slow a single client by 4 %.
 const POLL_WEIGHT: u32 = 32;
-/// A step that runs once per bundle is sampled at this ratio while it repeats within [`FREQUENT`], and is otherwise always timed.
+/// The sampling ratio for a step that runs once per bundle. It applies while the step repeats within
+/// [`FREQUENT_STEP_INTERVAL`]. Less frequent steps are always timed.
 const STEP_WEIGHT: u32 = 16;
 const FREQUENT: Duration = Duration::from_millis(5);
 
-/// The stage that a thread is in.
+/// The measurement of a thread's time in its current stage.
 #[derive(Clone, Copy)]
 struct Visit {
     stage: Stage,
-    /// How many times it counts.
+    /// The sampling weight by which the measured time is multiplied. 0 means that the time is not measured.
     weight: u32,
-    /// The time and the thread's CPU time at its start, unless the weight is 0.
+    /// The wall-clock time and the thread's CPU time on entering the stage. `None` if the weight is 0.
     began: Option<(Instant, Duration)>,
 }
 
@@ -105,7 +106,8 @@ impl Stage {
         within(Some(self), work)
     }
 
-    /// Like [`Self::measure`], for a step that a thread repeats for every bundle.
+    /// Runs a per-bundle step in this stage, like [`Self::measure`], but times only a sample of the calls while they
+    /// are frequent.
     #[doc(hidden)]
     pub fn sample<T>(self, step: impl FnOnce() -> T) -> T {
         let weight = || {
@@ -155,11 +157,11 @@ impl Stage {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Activity {
-    /// Its stage.
+    /// The pipeline stage that the step belongs to.
     pub stage: Stage,
-    /// What it does, such as "syncing the log".
+    /// A description of the step, such as "syncing the log".
     pub description: &'static str,
-    /// When it began.
+    /// The time at which the step started.
     pub began: Instant,
 }
 
@@ -194,7 +196,8 @@ fn draw_weight(weight: u32) -> u32 {
     if rand::random_ratio(1, weight) { weight } else { 0 }
 }
 
-/// A nested visit has the weight of the outermost one.
+/// Runs `work` in `stage`, and multiplies the measured time by a sampling weight. A nested stage inherits the weight of
+/// the outermost stage.
 fn weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
     let outer = current();
     let is_measured = stage != outer && IS_ENABLED.load(Ordering::Relaxed);

@@ -1,10 +1,10 @@
-//! Tasks: code that the simulator runs spawns through [`spawn`], and the new task joins the group of the task that spawned it.
-//! Servers and commands, which it never runs, may spawn on tokio directly.
+//! Task groups. Code that runs in the simulator must start tasks with [`spawn`], which adds the new task to its
+//! parent's group. Servers and commands never run in the simulator, and may spawn on tokio directly.
 //!
-//! A group holds the tasks of one node. The simulator crashes a node with [`TaskGroup::abort_all`]; production stops one
-//! the same way, after a graceful shutdown. Only the simulator uses [`TaskGroup::stand_still`], which does what SIGSTOP does
-//! to a process, at once or after a number of polls. A task outside any group is an ordinary tokio task. Panics are
-//! not handled here: a panic is a bug, and the binary's panic hook ends the process.
+//! A group holds the tasks of one node. The simulator crashes a node with [`TaskGroup::abort_all`], and production
+//! calls the same method after a graceful shutdown. Only the simulator uses [`TaskGroup::stand_still`], which pauses
+//! the group like SIGSTOP, immediately or after a number of polls. A task outside any group is an ordinary tokio task.
+//! Panics are not handled here, because a panic is a bug and the binary's panic hook exits the process.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -27,8 +27,8 @@ pub struct TaskGroup {
 
 #[derive(Debug)]
 struct TaskGroupInner {
-    /// Polls that the group's tasks have left before the group pauses. Every poll reads it, but writes it only while polls
-    /// are counted.
+    /// The number of polls remaining before the group pauses. Every poll reads this value, but updates it only while a
+    /// limit is set.
     polls_left: AtomicU64,
     members: Mutex<GroupTasks>,
 }
@@ -46,7 +46,8 @@ impl Default for TaskGroupInner {
 struct GroupTasks {
     aborted: bool,
     spawned: u64,
-    /// In the order of spawning. A task removes itself when it ends. `None` while the task is being spawned.
+    /// The running tasks, in spawn order. A task removes itself when it finishes. The handle is `None` while the task
+    /// is being spawned.
     running: BTreeMap<u64, Option<AbortHandle>>,
     /// Tasks that were polled while the group was paused, in the order of spawning.
     paused: BTreeMap<u64, Waker>,
@@ -69,7 +70,7 @@ impl Drop for TaskGuard {
 impl TaskGuard {
     /// Whether the group is paused. If so, the task is woken when the group resumes.
     fn is_paused(&self, waker: &Waker) -> bool {
-        // load and store suffice: only the simulator counts, and it has one thread
+        // A separate load and store are safe, because only the single-threaded simulator counts polls.
         let polls_left = &self.group.shared.polls_left;
         match polls_left.load(Ordering::Relaxed) {
             UNCOUNTED => false,
@@ -116,7 +117,8 @@ impl TaskGroup {
     fn spawn_boxed<T: Send + 'static>(&self, mut future: BoxFuture<'static, T>) -> JoinHandle<T> {
         let number = self.reserve();
         let membership = TaskGuard { group: self.clone(), number };
-        // not under the lock: a runtime that is shutting down drops the future here, and its membership takes the lock
+        // Spawn without holding the lock. A runtime that is shutting down drops the future here, and dropping
+        // `membership` takes the lock.
         let task = tokio::spawn(self.scope(async move {
             let membership = membership;
             poll_fn(|context| match membership.is_paused(context.waker()) {
@@ -154,13 +156,13 @@ impl TaskGroup {
         running.into_values().flatten().for_each(|task| task.abort());
     }
 
-    /// Pauses all tasks of the group until [`Self::go_on`], whatever they wait for. Only for a simulator with one thread,
-    /// and not from within a task of the group. False if the group was paused already.
+    /// Pauses all tasks of the group until [`Self::go_on`] resumes them. Call this only in a single-threaded simulator,
+    /// and not from a task of the group. Returns `false` if the group was already paused.
     pub fn stand_still(&self) -> bool {
         self.stand_still_after(0)
     }
 
-    /// Like [`Self::stand_still`], but only after this many more polls of the group's tasks, counted together.
+    /// Pauses the group, like [`Self::stand_still`], after its tasks have been polled `polls` more times in total.
     pub fn stand_still_after(&self, polls: u64) -> bool {
         let was_running = !self.stands_still();
         if was_running {
@@ -183,7 +185,7 @@ impl TaskGroup {
         paused.into_values().for_each(Waker::wake);
     }
 
-    /// How many tasks of the group have not ended.
+    /// Returns the number of unfinished tasks in the group.
     #[must_use]
     pub fn running(&self) -> usize {
         self.members().running.len()
@@ -268,7 +270,7 @@ mod tests {
         for task in tasks.into_iter().chain([other, spawned_paused]) {
             task.await.unwrap();
         }
-        // the fourth one started its timer only after the pause
+        // The fourth task started its timer only after the pause.
         assert_eq!(reported.lock().unwrap()[..3], [(20, 20), (30, 500), (10, 500)]);
         group.stand_still();
         let ended = group.spawn(waiting(0));

@@ -1,8 +1,8 @@
 //! OpenTelemetry spans: how they begin and end, and how their context travels between tasks and processes.
 //!
-//! Traces are off until [`turn_on`]. Until then, each call here costs one read of an atomic flag or of an empty `Option`. Calls
-//! below a span that is not sampled cost no more. Spans go to the tracer provider that the process has set: this crate knows
-//! no exporter and never waits for one.
+//! Tracing is disabled until [`turn_on`] is called. While it is disabled, each call in this module only reads an atomic
+//! flag or an empty `Option`. Calls under an unsampled span are equally cheap. Spans go to the process's global tracer
+//! provider, so this crate has no exporter and never waits for an export.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -26,7 +26,7 @@ pub fn turn_on() {
     ON.store(true, Ordering::Relaxed);
 }
 
-/// Whether spans are on.
+/// Returns whether tracing is enabled.
 #[must_use]
 pub fn are_on() -> bool {
     ON.load(Ordering::Relaxed)
@@ -43,7 +43,7 @@ impl Parent {
         Self(are_on().then(Context::current).filter(Context::has_active_span))
     }
 
-    /// The span in a request's headers, in the format of the process's propagator (W3C trace context).
+    /// Extracts the parent span from a request's headers, using the process's propagator (W3C trace context).
     #[must_use]
     pub fn of_headers(headers: &HeaderMap) -> Self {
         if !are_on() {
@@ -61,7 +61,7 @@ impl Parent {
         }
     }
 
-    /// Whether its children are recorded.
+    /// Returns whether this span is sampled, so that its children are recorded.
     #[must_use]
     pub fn is_sampled(&self) -> bool {
         is_sampled(self.0.as_ref())
@@ -112,7 +112,7 @@ pub struct Arrival {
 }
 
 impl Arrival {
-    /// A request with these headers.
+    /// Creates an arrival with the trace context from a request's headers.
     #[must_use]
     pub fn with_headers(headers: &HeaderMap, call: Call) -> Self {
         Self { parent: Parent::of_headers(headers), call: Some(call) }
@@ -124,8 +124,8 @@ impl Arrival {
 pub struct Span(Option<Context>);
 
 impl Span {
-    /// The first span of a request in this process, with its start time. Without a parent it starts a new trace, and the
-    /// sampler decides about the whole trace.
+    /// Starts the first span of a request in this process, at the time `started_at`. Without a parent, the span starts
+    /// a new trace, and the sampler's decision applies to the whole trace.
     #[must_use]
     pub fn entry(name: &'static str, kind: SpanKind, parent: &Parent, began: Instant) -> Self {
         if !are_on() {
@@ -134,7 +134,7 @@ impl Span {
         Self::begin(name, kind, parent, system_time(began))
     }
 
-    /// A child that begins now. Empty if the parent is not sampled.
+    /// Starts a child span now. The span is empty if the parent is not sampled.
     #[must_use]
     pub fn child(name: &'static str, kind: SpanKind, parent: &Parent) -> Self {
         if !parent.is_sampled() {
@@ -143,14 +143,14 @@ impl Span {
         Self::begin(name, kind, parent, SystemTime::now())
     }
 
-    /// Records a child that has ended already.
+    /// Records a child span that has already finished.
     pub fn past(&self, name: &'static str, began: Instant, ended: Instant) {
         if self.is_sampled() {
             Self::begin(name, SpanKind::Internal, &self.parent(), system_time(began)).end_at(ended);
         }
     }
 
-    /// Records a child that ends now. Reads the clock only if this span is sampled.
+    /// Records a child span that finishes now. Reads the clock only if this span is sampled.
     pub fn past_until_now(&self, name: &'static str, began: Instant) {
         if self.is_sampled() {
             drop(Self::begin(name, SpanKind::Internal, &self.parent(), system_time(began)));
@@ -206,7 +206,8 @@ impl Span {
         self.set("server.port", || host_and_port().1.parse::<i64>().unwrap_or_default());
     }
 
-    /// Marks the span as failed. `how` becomes `error.type`, so it must be one of a few fixed names.
+    /// Marks the span as failed. `error_type` becomes the attribute `error.type`, so it must be one of a few fixed
+    /// names.
     pub fn fail(&self, how: &'static str) {
         if let Some(context) = &self.0 {
             let span = context.span();
@@ -242,7 +243,7 @@ fn is_sampled(context: Option<&Context>) -> bool {
     context.is_some_and(|context| context.span().span_context().is_sampled())
 }
 
-/// The time of day at a past instant.
+/// Converts a past `Instant` to wall-clock time.
 fn system_time(instant: Instant) -> SystemTime {
     let ago: Duration = instant.elapsed();
     let now = SystemTime::now();

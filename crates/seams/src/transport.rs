@@ -1,8 +1,9 @@
-//! The network: opaque byte calls and streams between the system's parts.
+//! The network interface, which carries calls and streams of opaque bytes between processes.
 //!
-//! A caller uses [`Transport`], and the called part implements [`Service`]. Neither knows the network between them, which is
-//! gRPC in production and a queue with faults in simulation. The network never retries: only the caller knows whether its
-//! request may be repeated, and [`CallError::may_have_run`] says whether the first one can have been executed.
+//! The caller uses [`Transport`], and the callee implements [`Service`]. Both are independent of the underlying
+//! network, which is gRPC in production and a queue with injected faults in simulation. The network never retries,
+//! because only the caller knows whether a request is safe to repeat. [`CallError::may_have_run`] reports whether the
+//! failed attempt may have been executed.
 
 use std::fmt::{self, Debug};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio::sync::mpsc;
 pub struct Address(String);
 
 impl Address {
-    /// Takes the address as configured. The transport finds out whether it is valid and reachable.
+    /// Wraps an address without validating it. The transport reports an invalid or unreachable address.
     pub fn new(address: impl Into<String>) -> Self {
         Address(address.into())
     }
@@ -67,7 +68,7 @@ methods! {
     RaftVote = 2,
     /// Raft: a piece of a snapshot.
     RaftSnapshotChunk = 3,
-    /// Raft: the leader hands over.
+    /// Raft: the leader transfers leadership.
     RaftTransferLeader = 4,
     /// A follower asks the leader for a linearizable read position.
     ReadIndex = 5,
@@ -77,30 +78,30 @@ methods! {
     ExchangeHead = 17,
     /// A node asks another for its status.
     Status = 18,
-    /// The pool sends a bundle to a validator.
+    /// A node's validator pool sends a bundle to a validator.
     Validate = 32,
-    /// A validator tells a node that it is there.
+    /// A validator announces itself to a node.
     AnnounceValidator = 33,
 }
 
-/// Why a call got no answer.
+/// The reason why a network call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The request never left: no connection could be made.
+    /// No connection could be made, so the request was not sent.
     #[error("cannot be reached: {0}")]
     Unreachable(String),
     /// The connection broke after the request was sent.
     #[error("connection lost: {0}")]
     Lost(String),
-    /// No answer in time.
+    /// No response arrived before the timeout.
     #[error("no response in time")]
     Timeout,
-    /// The other side answered that it did not and will not execute the request.
+    /// The peer responded that it has not executed the request and will not execute it.
     #[error("refused ({code}): {message}")]
     Refused {
-        /// The reason's number, defined by the service that refuses.
+        /// The error code, defined by the refusing service.
         code: u16,
-        /// An explanation for people.
+        /// A human-readable explanation.
         message: String,
         /// How long to wait before another attempt, if the service knows.
         retry_after: Option<Duration>,
@@ -147,7 +148,7 @@ pub fn duplex(messages_max: usize) -> (Duplex, Wire) {
 
 /// The calling side of the network.
 pub trait Transport: Send + Sync + Debug + 'static {
-    /// Sends one request and waits for its answer for at most `timeout`.
+    /// Sends one request and waits up to `timeout` for the response.
     fn call(
         &self,
         to: &Address,
@@ -160,8 +161,8 @@ pub trait Transport: Send + Sync + Debug + 'static {
     /// arrives as the first incoming message.
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>>;
 
-    /// [`Self::call`] for the node with this number, which was last known at `at`. A transport that knows numbers looks for the
-    /// node wherever it is now, and lets nobody else answer.
+    /// Calls a node by its id, given its last known `address`. A transport that tracks node ids finds the node's
+    /// current address, and accepts a response only from that node.
     fn call_node(
         &self,
         _node: u64,
@@ -173,16 +174,16 @@ pub trait Transport: Send + Sync + Debug + 'static {
         self.call(at, method, body, timeout)
     }
 
-    /// [`Self::open`] for a node, as in [`Self::call_node`].
+    /// Opens a stream to a node by its id. The node is located as in [`Self::call_node`].
     fn open_node(&self, _node: u64, at: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
         self.open(at, method)
     }
 }
 
-/// The called side. The caller of these methods (a server, the simulator's network) runs them inside the task group of
-/// the node that the service belongs to, so that a crash of the node also ends the work that the call started.
+/// The server side of the network. The gRPC server or simulated network runs these methods in the task group of the
+/// service's node, so that a crash of the node also aborts the work that a call started.
 pub trait Service: Send + Sync + 'static {
-    /// Answers one request.
+    /// Handles one request and returns the response.
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
     /// Takes over a stream that the other side opened. Spawns the task that serves it and returns at once.

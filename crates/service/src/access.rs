@@ -1,4 +1,5 @@
-//! Who has sent a request, and whether that peer may administer the process or read everything (docs/operating/security.md).
+//! Identifies the peer that sent a request, and checks whether it may administer the process or read all data
+//! (docs/operating/security.md).
 
 use proto::{Problem, ProblemKind};
 use tls::{Peer, Role};
@@ -6,8 +7,8 @@ use tonic::Extensions;
 
 use crate::connections::Caller;
 
-/// The peer that sent a request. Only secured connections carry one, and all of them do. A caller in the same process may
-/// name its peer itself.
+/// Returns the peer that sent a request. Every TLS connection carries a peer, and plaintext connections do not. An
+/// in-process caller may put its own `Peer` in the extensions.
 #[must_use]
 pub fn peer_of(extensions: &Extensions) -> Peer {
     let connected = extensions.get::<Caller>().map(|caller| caller.peer.peer());
@@ -29,8 +30,8 @@ pub fn permit_admin(peer: Peer) -> Result<(), Problem> {
     }
 }
 
-/// Whether a peer sees all transactions of a private ledger. Operators do, because they take its backups. A validator sees only
-/// the bundles that it is sent, which takes an admitted key.
+/// Returns whether a peer may read all transactions of a private ledger. Operators may, because they take backups. A
+/// validator sees only the bundles that it is sent, which requires an admitted key.
 #[must_use]
 pub const fn reads_everything(peer: Peer) -> bool {
     match peer {
@@ -41,10 +42,10 @@ pub const fn reads_everything(peer: Peer) -> bool {
     }
 }
 
-/// Permits reading `what`, which shows every party's transactions, on a private ledger.
+/// Checks that `peer` may read `resource` on a private ledger, where the resource reveals every party's transactions.
 ///
 /// # Errors
-/// If the peer does not read everything.
+/// If the peer's role does not grant full read access.
 pub fn permit_reading_everything(peer: Peer, what: &str) -> Result<(), Problem> {
     match reads_everything(peer) {
         true => Ok(()),
@@ -52,7 +53,7 @@ pub fn permit_reading_everything(peer: Peer, what: &str) -> Result<(), Problem> 
     }
 }
 
-/// The refusal of `action`, which is reserved for the role `permitted`.
+/// Creates the error that denies `action` to `peer`, because the action is restricted to `permitted_roles`.
 #[must_use]
 pub fn refused(peer: Peer, action: &str, permitted: &str) -> Problem {
     let (kind, found) = match peer {

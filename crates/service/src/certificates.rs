@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use tls::{Files, Identity, Role, TlsFault};
 
-/// The process's TLS identity; `None` if connections are not secured, which is logged once.
+/// Loads the process's TLS identity and starts reloading it in the background. Logs a message and returns `None` if TLS
+/// is not configured.
 ///
 /// # Errors
 /// If the files are invalid or name another role; the message says what to do.

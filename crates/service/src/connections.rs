@@ -31,11 +31,12 @@ pub(crate) use requests::track_http;
 pub use table::SUBSCRIPTIONS_PER_CONNECTION_MAX;
 pub(crate) use table::{ConnectionTable, EVICTED_CONNECTIONS, REFUSED_CONNECTIONS, REFUSED_SUBSCRIPTIONS};
 
-/// The most connections of one server. Thousands of clients are a busy day; tens of thousands are an attack.
+/// The maximum number of connections per server. Normal load reaches thousands of clients, whereas tens of thousands
+/// indicate an attack.
 pub const CONNECTIONS_MAX: usize = 8_192;
-/// The process's limit of open files, divided by this, is the limit of connections of each of its two servers.
+/// Each of a process's two servers limits its connections to the open-file limit divided by this value.
 const FILES_SHARE: usize = 4;
-/// The assumed limit of open files if the system names none: a usual default.
+/// The open-file limit to assume if the system reports none. This is a common default.
 const FILES_UNKNOWN: usize = 1_024;
 /// How long a connection may take to send its first bytes. Longer than three lost packets on the slowest link.
 pub const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,7 +69,8 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Accepts at most `connections_max` at once. Each must send its first `opening_bytes` in time.
+    /// Creates a listener that allows at most `connections_max` open connections. Each connection must send its first
+    /// `preface_bytes` within [`PREFACE_TIMEOUT`].
     #[must_use]
     pub fn new(listener: TcpListener, connections_max: usize, opening_bytes: usize) -> Self {
         Self { listener, opening_bytes, table: ConnectionTable::new(connections_max), secured: None }
@@ -130,7 +132,7 @@ impl Connections {
 pub struct Caller {
     /// The IP address.
     pub address: IpAddr,
-    /// The role and the subject of its certificate, if it presented one.
+    /// The role and subject of the caller's certificate, if the caller presented one.
     pub peer: PeerSlot,
     connection: ConnectionHandle,
     received: Arc<AtomicUsize>,
@@ -149,14 +151,15 @@ impl Caller {
 pub struct Connection {
     stream: AcceptedStream,
     opening: Option<Opening>,
-    /// Set while the peer accepts no data.
+    /// The deadline for a blocked write. It is set only while the peer accepts no data.
     write_deadline: Option<Pin<Box<Sleep>>>,
     permit: ConnectionPermit,
     received: Arc<AtomicUsize>,
 }
 
 impl Connection {
-    /// Fails an output operation that is blocked if the server has closed the connection, or the peer has stopped reading.
+    /// Turns a pending write into an error if the server has closed the connection, or if the write timeout has
+    /// elapsed.
     fn limit_blocking<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.write_deadline = None;
@@ -173,7 +176,7 @@ impl Connection {
     }
 }
 
-/// The bytes that a connection still has to send before its deadline.
+/// Tracks the initial bytes that a new connection must send before a deadline.
 #[derive(Debug)]
 struct Opening {
     bytes_left: usize,

@@ -6,7 +6,8 @@
 //!                                 the role's own checks ─┴─► HealthReport ─► probes, metrics, log
 //! ```
 //!
-//! Conditions only report. No server refuses peer traffic or an admin command because its process is not ready.
+//! Health conditions are informational. A server never refuses peer traffic or an admin command because its process is
+//! not ready.
 
 mod report;
 mod certificate;
@@ -41,7 +42,8 @@ impl fmt::Debug for HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// `role_checks` adds the role's conditions. It runs for every probe, so it must not block.
+    /// Creates a monitor. `role_checks` adds the conditions of the process's role. The callback runs for every probe,
+    /// so it must not block.
     pub fn new(process: ProcessHealth, role_checks: impl Fn(&mut HealthReport) + Send + Sync + 'static) -> Self {
         Self { process, role_checks: Arc::new(role_checks) }
     }
@@ -69,7 +71,7 @@ impl HealthMonitor {
                 match severity {
                     Severity::Warning => tracing::warn!(condition = name, "{message}"),
                     Severity::NotReady if has_been_ready => tracing::warn!(condition = name, "not ready: {message}"),
-                    // every process starts this way
+                    // Not being ready is normal during startup.
                     Severity::NotReady => tracing::info!(condition = name, "not ready yet: {message}"),
                 }
             }

@@ -19,7 +19,8 @@ pub use axum::Router;
 pub use log_level::log_level_router;
 pub use server::{HttpServer, IDLE_TIMEOUT, Servers, bind};
 
-/// Completes the routes of a role that is live as soon as it answers. Other paths and methods are answered with a problem.
+/// Adds the health probes and `/metrics` to `routes`. The liveness and startup probes succeed whenever the server
+/// responds. Unknown paths and methods get an error response.
 pub fn with_probes_and_metrics<M: Metrics>(
     routes: Router,
     role: &'static str,
@@ -62,7 +63,7 @@ async fn ready(State(health): State<HealthMonitor>) -> (StatusCode, String) {
     if report.is_ready() {
         return (StatusCode::OK, "ready".to_owned());
     }
-    // a slow lookup does not fail readiness, but may explain the condition that does
+    // A slow DNS lookup does not fail readiness, but may explain a condition that does.
     let blocking = report.blocking().map(|condition| condition.message.to_owned());
     let reasons: Vec<String> = blocking.chain(tls::lookup_problems()).collect();
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))

@@ -14,16 +14,17 @@ use crate::lost_state::{Inventory, LostState, refuse_unless_accepted};
 /// The file with a process's private key.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyFile<'a> {
-    /// Where the file is.
+    /// The path of the key file.
     pub path: &'a Path,
     /// The value of `--accept-lost`.
     pub accept_lost: Option<&'a str>,
-    /// What it means to replace a lost key, as in [`LostState::consequence`].
+    /// A description of the consequences of replacing a lost key. See [`LostState::consequence`].
     pub consequence: &'static str,
 }
 
 impl KeyFile<'_> {
-    /// Reads the key. If the file does not exist, `had_key` decides whether this is the first start, which creates it.
+    /// Reads the key. If the file is missing and `had_key` returns `false`, this is the first start and a new key is
+    /// created.
     ///
     /// # Errors
     /// If the file cannot be read or created, or was lost and the operator has not accepted that.
@@ -44,7 +45,7 @@ impl KeyFile<'_> {
         Ok(SigningKey::from_seed(seed.map_or_else(|| create(self.path), Ok)?))
     }
 
-    /// Whether the inventory beside the file says that a process has used it.
+    /// Returns whether the inventory in the key file's directory records that the key has been used.
     ///
     /// # Errors
     /// If the inventory cannot be read.
@@ -53,10 +54,11 @@ impl KeyFile<'_> {
         Ok(inventory.entries()?.contains(&entry))
     }
 
-    /// Records in the inventory beside the file that a process uses it.
+    /// Records in the inventory in the key file's directory that the key is in use.
     pub fn record(self) {
         let (inventory, entry) = Inventory::beside(self.path);
-        // where this is not permitted, as in a mounted secret, no replacement key can be created either
+        // Ignore a read-only directory, such as a mounted secret, because no replacement key can be created there
+        // either.
         if let Err(error) = inventory.record(&entry)
             && !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
         {
@@ -72,7 +74,7 @@ fn create(path: &Path) -> anyhow::Result<[u8; 32]> {
     let mut seed = [0; 32];
     OsEntropy.fill(&mut seed);
     write_seed(path, &seed)?;
-    // the directory entry is on disk before anyone learns the public key
+    // Make the directory entry durable before the public key is published.
     fs::File::open(parent).and_then(|directory| directory.sync_all()).with_context(failed)?;
     Ok(seed)
 }

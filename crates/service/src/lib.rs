@@ -1,7 +1,7 @@
-//! What the process of every role shares: settings, logs and traces, its key and certificates, incoming connections, health
-//! conditions, and the HTTP server for probes and metrics.
+//! Infrastructure shared by all server processes: settings, logs and traces, keys and certificates, incoming
+//! connections, health conditions, and the HTTP server for probes and metrics.
 //!
-//! Deliberately absent: the settings, metrics and routes of any one role.
+//! Role-specific settings, metrics and routes deliberately belong to other crates.
 
 pub mod settings;
 pub mod resources;

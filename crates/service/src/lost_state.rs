@@ -1,8 +1,8 @@
 //! Stops a process from silently replacing state that cannot be rebuilt, such as a key or a database
 //! (docs/operating/lost-state.md).
 //!
-//! Before it creates anything, a role lists what it is known to have had and no longer finds, and calls [`refuse_unless_accepted`].
-//! It knows from its other files, or from an [`Inventory`].
+//! Before a process creates any state, it lists the previously used state that is now missing, and calls
+//! [`refuse_unless_accepted`]. The process infers previous use from its other files, or from an [`Inventory`].
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -17,11 +17,11 @@ const INVENTORY_HEADER: &str = "# Seriatim has used the state listed here, and r
 /// State that a process has used before, and that is missing now.
 #[derive(Debug, Clone)]
 pub struct LostState {
-    /// The value of `--accept-lost` that permits a start without it.
+    /// The value of `--accept-lost` that allows the process to start without this state.
     pub name: &'static str,
-    /// What is missing and where, such as `the key file data/node.key`.
+    /// A description of the missing state and its location, such as `the key file data/node.key`.
     pub description: String,
-    /// What a start without it means, as a sentence without the full stop.
+    /// The consequence of starting without this state, as a sentence without the full stop.
     pub consequence: &'static str,
 }
 
@@ -30,7 +30,8 @@ pub struct LostState {
 #[error("{0}")]
 pub struct LostStateFault(String);
 
-/// `accepted` is the value of `--accept-lost`: names separated by commas.
+/// Checks that the operator has accepted the loss of every item in `lost`. `accepted` is the comma-separated value of
+/// `--accept-lost`.
 ///
 /// # Errors
 /// If any loss is not accepted. The message names all such losses.
@@ -62,7 +63,7 @@ pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Res
 pub struct Inventory(PathBuf);
 
 impl Inventory {
-    /// The inventory in a directory. Neither has to exist yet.
+    /// Returns the inventory in `directory`. The directory and the inventory file need not exist yet.
     #[must_use]
     pub fn in_directory(directory: &Path) -> Self {
         Self(directory.join(INVENTORY_FILE))
@@ -90,7 +91,7 @@ impl Inventory {
     /// Adds an entry. Call it after the state is durable, so that a crash in between does not look like a loss.
     ///
     /// # Errors
-    /// As [`Self::update`].
+    /// If the inventory file cannot be read or written.
     pub fn record(&self, entry: &str) -> io::Result<()> {
         self.update(|entries| entries.extend([entry.to_owned()]))
     }

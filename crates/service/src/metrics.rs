@@ -1,5 +1,6 @@
-//! Metrics for Prometheus, read on each request: those that every process has, followed by those of its role. Dashboards and
-//! alerts rely on their names: docs/reference/metrics.md lists all of them, and a test compares it with what processes serve.
+//! Prometheus metrics, collected on each scrape. The metrics common to all processes come first, followed by the role's
+//! metrics. Dashboards and alerts rely on the names, so docs/reference/metrics.md lists them all, and a test compares
+//! that list with the served metrics.
 
 mod calls;
 mod health;
@@ -22,25 +23,22 @@ use standard::StandardMetrics;
 pub use calls::CountCalls;
 pub use writer::{Labels, MetricsWriter, Series, count};
 
-/// The media type of the exposition.
+/// The media type of the metrics response.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The prefix of the names of this program's own metrics.
+/// The name prefix of Seriatim's own metrics.
 const PREFIX: &str = "seriatim";
 
-/// The values of some metrics at one moment.
+/// A snapshot of a set of metric values.
 pub trait Metrics: fmt::Debug + Send + Sync + 'static {
-    /// Writes them, named without the program's prefix.
-    ///
-    /// # Errors
-    /// Those of the writer.
+    /// Writes the metrics to `writer`. Names omit the `seriatim` prefix.
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result;
 }
 
-/// The exposition of a process with this role.
+/// Renders all metrics of a process in the OpenMetrics text format.
 ///
 /// # Errors
-/// Never, because the text is written to memory.
+/// Never fails in practice, because the text is written to memory.
 pub fn exposition(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Collected(StandardMetrics::read())));

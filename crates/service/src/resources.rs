@@ -10,7 +10,7 @@ pub fn cores() -> NonZeroUsize {
     std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
 }
 
-/// The memory in bytes, if the kernel reports it.
+/// Returns the memory that the process may use, in bytes, if the kernel reports it.
 #[must_use]
 pub fn memory_bytes() -> Option<usize> {
     memory_from(|path| fs::read_to_string(path).ok())

@@ -21,7 +21,7 @@ pub use sizes::{byte_count, byte_count_in_file};
 
 const CLUSTER_DEFAULT: &str = "local";
 
-/// Why a configuration cannot be used. The message says what to do.
+/// An error in a process's configuration. The message says how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigFault {
     /// The file cannot be read.
@@ -56,10 +56,10 @@ pub enum LogFormat {
     Json,
 }
 
-/// Checks a number that may have been given.
+/// Checks that the value of an optional setting is within `range`.
 ///
 /// # Errors
-/// If it is outside the range.
+/// If the value is outside the range.
 pub fn within<T: PartialOrd + Display>(
     flag: &str,
     given: Option<T>,
@@ -75,9 +75,9 @@ pub fn within<T: PartialOrd + Display>(
     }
 }
 
-/// Settings that are all optional.
+/// A set of optional settings that can be merged from several sources.
 pub trait Settings: Clone + Default + Serialize + DeserializeOwned {
-    /// Fills what is missing in these settings from `other`.
+    /// Fills each unset value from `other`.
     #[must_use]
     fn or(self, other: Self) -> Self;
 }
@@ -111,19 +111,20 @@ pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFault> {
     toml::from_str(&text).map_err(|source| ConfigFault::Syntax { path: path.to_path_buf(), source: Box::new(source) })
 }
 
-/// A port that only this machine reaches.
+/// Returns the loopback address with this port.
 #[must_use]
 pub fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// The text without white space and byte order marks around it.
+/// Trims white space and byte order marks from both ends of `text`.
 #[must_use]
 pub fn unpadded(text: &str) -> &str {
     text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}')
 }
 
-/// As [`unpadded`], and without the quotes that some readers of variables leave around a value.
+/// Trims white space, byte order marks and enclosing quotes. Some tools leave quotes around the value of an environment
+/// variable.
 #[must_use]
 pub fn unquoted(text: &str) -> &str {
     let text = unpadded(text);
@@ -133,7 +134,7 @@ pub fn unquoted(text: &str) -> &str {
     inside('"').or_else(|| inside('\'')).map_or(text, unquoted)
 }
 
-/// Trims white space, such as the line ends of another system.
+/// Trims white space, such as Windows line endings, from an optional setting.
 ///
 /// # Errors
 /// If control characters remain.
@@ -145,10 +146,10 @@ pub fn trimmed(flag: &str, given: Option<String>) -> Result<Option<String>, Conf
     Ok(Some(text.to_owned()))
 }
 
-/// The ledger's name, or the default one.
+/// Validates the ledger's name from `--cluster`, or returns the default name.
 ///
 /// # Errors
-/// If it is empty or has control characters.
+/// If the name is empty or has control characters.
 pub fn cluster_name(given: Option<String>) -> Result<String, ConfigFault> {
     let cluster = trimmed("--cluster", given)?.unwrap_or_else(|| CLUSTER_DEFAULT.to_owned());
     if cluster.is_empty() {
@@ -157,10 +158,10 @@ pub fn cluster_name(given: Option<String>) -> Result<String, ConfigFault> {
     Ok(cluster)
 }
 
-/// The files of the three TLS settings, if they are given.
+/// Combines the CA, certificate and key settings. Returns `None` if none of them is set.
 ///
 /// # Errors
-/// If only some are given.
+/// If only some of the three settings are set.
 pub fn tls_files(
     ca: Option<PathBuf>,
     certificate: Option<PathBuf>,

@@ -20,10 +20,13 @@ use queue::LogQueue;
 
 pub use spans::{SpanMetrics, init_traces, shut_down_traces, span_metrics};
 
-/// Without their own filters, the network crates would flood the log. Openraft repeats three kinds of messages that are not
-/// needed. It warns of each proposal whose response is dropped, but gateways do not wait for responses, because they see the
-/// entry applied. It warns of every failed message to an unreachable member, while the sequencer logs once that the member is
-/// gone and once that it is back. And it logs each call after it has stopped, although the caller gets an error as well.
+/// The default log filter. It quietens the network crates, which would flood the log, and suppresses three kinds of
+/// Openraft message:
+/// * Warnings about dropped proposal responses. Gateways do not wait for responses, because they observe the applied
+///   entry.
+/// * A warning for every failed message to an unreachable member. The sequencer logs once when a member becomes
+///   unreachable and once when it recovers.
+/// * A message for each call after Raft has stopped. The caller also gets an error.
 const FILTER_DEFAULT: &str = "info,openraft=warn,openraft::raft::responder=error,openraft::core::heartbeat=off,\
     openraft::replication=error,openraft::engine::handler::replication_handler=error,openraft::raft::raft_inner=off,\
     h2=warn,hyper=warn,tonic=warn,tower=warn,opentelemetry=warn";
@@ -34,7 +37,7 @@ pub const FILTER_VARIABLE: &str = "SERIATIM_LOG";
 /// The directives in use, and the handle that replaces them. `None` until [`init`] has installed the log.
 static LOG_LEVEL: Mutex<Option<(String, reload::Handle<EnvFilter, Registry>)>> = Mutex::new(None);
 
-/// Holds a MiB, several thousand lines, while standard error is blocked.
+/// The queue of log lines. It buffers 1 MiB (several thousand lines) while standard error is blocked.
 static QUEUE: LogQueue = LogQueue::new(1 << 20);
 /// Whether a thread writes the queue to standard error. Unset before [`init`].
 static HAS_WRITER: OnceLock<bool> = OnceLock::new();
@@ -100,13 +103,14 @@ pub(crate) fn dropped_lines() -> &'static IncidentCounter {
     &QUEUE.dropped
 }
 
-/// Returns the log's directives, after replacing them if new ones are given. They last until the process ends.
+/// Returns the log filter directives, after replacing them with `new` if given. The change lasts until the process
+/// exits.
 pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
     let not_reloadable = || Problem::new(ProblemKind::Unsupported, "the log level of this process cannot be changed");
     let mut installed = LOG_LEVEL.lock().unwrap_or_else(PoisonError::into_inner);
     let (level, handle) = installed.as_mut().ok_or_else(not_reloadable)?;
     if let Some(new) = new.map(str::trim) {
-        // the filter would take a mistyped level for the name of a module
+        // Require a level in each directive, because the filter would treat a mistyped level as a module name.
         let has_level = |directive: &str| {
             directive.rsplit('=').next().is_some_and(|level| !level.is_empty() && level.parse::<LevelFilter>().is_ok())
         };
@@ -116,7 +120,7 @@ pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
             .ok()
             .filter(|_| new.split(',').all(has_level))
             .ok_or_else(|| Problem::bad_request("level", advice))?;
-        // logged under whichever of the two levels lets it through
+        // Log the change under the old filter if that allows warnings, and otherwise under the new filter.
         let log = || tracing::warn!(from = %level, to = %new, "an operator is changing the log level");
         let logged = tracing::enabled!(tracing::Level::WARN).then(log);
         handle.reload(filter).map_err(|_gone| not_reloadable())?;
@@ -126,14 +130,14 @@ pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
     Ok(level.clone())
 }
 
-/// The first directive that is a single word and no level.
+/// Returns the first directive that is a bare word but not a valid log level.
 fn mistyped_level(text: &str) -> Option<&str> {
     text.split(',').map(str::trim).find(|word| !word.contains([':', '=']) && word.parse::<LevelFilter>().is_err())
 }
 
 /// Combines the default filter with directives, which take precedence.
 fn filter(text: &str) -> Result<EnvFilter, ParseError> {
-    // the filter would take an empty directive for a level
+    // Skip empty directives, which would otherwise parse as a level.
     let levels = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let global_level = levels.filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
     if global_level.is_some_and(|level| level < LevelFilter::WARN) {

@@ -13,7 +13,7 @@ use tokio_rustls::{Accept, TlsAcceptor};
 use crate::identity::{ApplicationProtocol, Identity};
 use crate::peer::PeerSlot;
 
-/// A connection, secured or not.
+/// An incoming connection, with or without TLS.
 #[derive(Debug)]
 pub struct AcceptedStream {
     state: StreamState,

@@ -21,12 +21,13 @@ use crate::role::Role;
 /// Names of the CA's files in its directory.
 const CERTIFICATE: &str = "ca.crt";
 const KEY: &str = "ca.key";
-/// Ten years: longer than the hardware lasts on which the CA was made. To replace it earlier, make a new one.
+/// The validity period of a CA: ten years, which outlasts the hardware that it was created on. To rotate earlier,
+/// create a new CA.
 const AUTHORITY_DAYS: u64 = 3_650;
 /// Certificates are valid from one hour before they are issued, for machines whose clocks are behind.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// How many bytes of its key's hash a CA has in its name, so that two CAs have different names.
+/// The number of bytes of the key's hash that a CA's name includes, so that different CAs have different names.
 const NAME_BYTES: usize = 6;
 
 /// Names in the certificate of every server, for calls from its own machine.
@@ -48,7 +49,7 @@ pub enum AuthorityFault {
     Certificate {
         /// The step that failed.
         what: String,
-        /// The reason why it could not be made.
+        /// The error from the certificate library.
         source: rcgen::Error,
     },
 }
@@ -70,7 +71,7 @@ pub struct Issued {
 }
 
 impl Authority {
-    /// Makes a CA in a directory that has none yet. Never replaces files.
+    /// Creates a CA in a directory that does not contain one. Never overwrites files.
     ///
     /// # Errors
     /// If the directory has a CA already, or its files cannot be written.
@@ -87,7 +88,7 @@ impl Authority {
     /// Opens the CA in a directory.
     ///
     /// # Errors
-    /// If there is none, or its key cannot be read.
+    /// If the directory has no CA, or the CA's key cannot be read.
     pub fn open(directory: &Path) -> Result<Self, AuthorityFault> {
         let path = directory.join(KEY);
         let text = seams::files::read_text(&path).map_err(file(&path))?;
@@ -98,7 +99,7 @@ impl Authority {
     /// Opens the CA in a directory, or makes one if there is none.
     ///
     /// # Errors
-    /// If it can neither be opened nor made.
+    /// If the CA can be neither opened nor created.
     pub fn open_or_make(directory: &Path) -> Result<Self, AuthorityFault> {
         if directory.join(KEY).exists() { Self::open(directory) } else { Self::make(directory) }
     }
@@ -112,7 +113,7 @@ impl Authority {
     /// Copies the CA's certificate into a directory, next to the certificates that are issued there.
     ///
     /// # Errors
-    /// If it cannot be read or written.
+    /// If the certificate cannot be read or written.
     pub fn copy_to(&self, directory: &Path) -> Result<PathBuf, AuthorityFault> {
         let (own, copy) = (self.certificate(), directory.join(CERTIFICATE));
         let text = seams::files::read_text(&own).map_err(file(&own))?;
@@ -137,10 +138,10 @@ impl Authority {
         self.issue_until(role, names, until, directory, file_name)
     }
 
-    /// As [`Self::issue`], with this subject. Nodes tell clients apart by it.
+    /// Issues a certificate like [`Self::issue`], with a custom subject. Nodes distinguish clients by their subjects.
     ///
     /// # Errors
-    /// As [`Self::issue`].
+    /// If a name is not valid in a certificate, or a file cannot be written.
     pub fn issue_to(
         &self,
         subject: &str,
@@ -154,10 +155,10 @@ impl Authority {
         self.write(&params, role, directory, file_name)
     }
 
-    /// As [`Self::issue`], but valid until the given time, which may be in the past.
+    /// Issues a certificate like [`Self::issue`], with an explicit expiry time, which may be in the past.
     ///
     /// # Errors
-    /// As [`Self::issue`].
+    /// If a name is not valid in a certificate, or a file cannot be written.
     pub fn issue_until(
         &self,
         role: Role,
@@ -200,7 +201,7 @@ pub fn is_valid_for_names(certificate: &Path, names: &[String]) -> bool {
     names.iter().all(is_listed)
 }
 
-/// The CA's parameters. They follow from the key, so the key is all that has to be kept.
+/// Derives the CA's certificate parameters from its key, so that only the key has to be stored.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -213,7 +214,7 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     params
 }
 
-/// The subject of a certificate that is issued without a name of its own.
+/// Returns the default certificate subject for a role.
 #[must_use]
 pub fn own_name(role: Role) -> String {
     format!("Seriatim {role}")

@@ -41,9 +41,9 @@ pub enum ConnectFault {
     /// The host is neither a valid DNS name nor an IP address, so no certificate can contain it.
     #[error("{host}: {source}")]
     Name {
-        /// The host that no certificate can name.
+        /// The invalid host name.
         host: String,
-        /// The reason why it is not a valid name.
+        /// The reason why the host name is invalid.
         source: InvalidDnsNameError,
     },
     /// The network connection failed.
@@ -86,15 +86,15 @@ pub fn secured_fault<'a>(fault: &'a (dyn Error + 'static)) -> Option<&'a Connect
 /// The role that the server has to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expectation {
-    /// None in particular, for services outside the cluster: only the host name in the certificate counts.
+    /// No role is required, and only the certificate's host name is checked. Used for services outside the cluster.
     Anybody,
-    /// Any role of the cluster that serves.
+    /// The server must be a node, a validator or a prover.
     Server,
-    /// The same, or a desk.
+    /// The server must be a node, a validator, a prover or a desk.
     ServerOrDesk,
-    /// A node's certificate, whatever its number.
+    /// The server must be a node, with any node id.
     AnyNode,
-    /// The certificate of the node with this number.
+    /// The server must be the node with this id.
     Node(u64),
 }
 
@@ -140,7 +140,8 @@ impl fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// For clients and tools: connects to nodes, whose certificates must contain the host name that is called.
+    /// Creates a connector with which clients and tools connect to nodes. A node's certificate must contain the dialled
+    /// host name.
     #[must_use]
     pub fn to_nodes(identity: Identity) -> Self {
         Self::new(identity, true, Arc::new(|| Expectation::AnyNode))
@@ -152,8 +153,8 @@ impl Connector {
         Self::new(identity, true, Arc::new(|| Expectation::Anybody))
     }
 
-    /// Between processes of a cluster: the server must have the role that `expecting` returns for each new connection;
-    /// its host name does not matter.
+    /// Creates a connector for traffic within a cluster. The server must have the role that `expected_role` returns for
+    /// each new connection. The host name is not checked.
     #[must_use]
     pub fn between_roles(identity: Identity, expecting: impl Fn() -> Expectation + Send + Sync + 'static) -> Self {
         Self::new(identity, false, Arc::new(expecting))
@@ -201,8 +202,8 @@ impl Connector {
 }
 
 impl Identity {
-    /// Connects over HTTP/1.1 to a server of any role. With `by_name`, its certificate must contain the host name that is
-    /// called.
+    /// Connects over HTTP/1.1 to a server of any role. If `verify_host_name` is set, the server's certificate must
+    /// contain `host`.
     ///
     /// # Errors
     /// If the connection cannot be made.

@@ -29,8 +29,8 @@ use crate::resolver::{HostName, timeout_excluding_lookup, with_lookup_problem};
 
 /// The head start of each address over the next (the Connection Attempt Delay of RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// When all known addresses have failed, a lookup is awaited until it has this age. Waiting for a slower lookup would delay the
-/// failover from a dead server. The caller's next attempt gets its result.
+/// After all known addresses have failed, how long a pending lookup is awaited, measured from its start. Waiting longer
+/// would delay the failover from a dead server. The caller's next attempt uses a slower lookup's result.
 const LOOKUP_GRACE: Duration = Duration::from_millis(250);
 /// The connection timeout for callers that have a deadline of their own.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ impl Dialler {
     /// Connects now, and again whenever the connection is lost.
     ///
     /// # Errors
-    /// If there is no connection. [`crate::secured_fault`] finds the reason.
+    /// If the connection fails. [`crate::find_connect_fault`] extracts the cause.
     pub async fn channel(&self, endpoint: &Endpoint) -> Result<Channel, TransportError> {
         if self.is_unix_socket {
             return endpoint.connect().await;
@@ -91,16 +91,17 @@ impl Dialler {
         self.tls.as_ref()
     }
 
-    /// Makes new connections to the same name try the IP address of the latest connection last.
+    /// Moves the latest connection's IP address to the end of the order in which new connections try the host's
+    /// addresses.
     pub fn demote_address(&self) {
         if let Some(latest) = &*self.latest() {
             latest.name.demote(latest.address);
         }
     }
 
-    /// Whether the latest connection used a cached IP address, which the name has turned out not to have any more. If the
-    /// lookup has failed, it is repeated in the background: the address may now belong to another server, which would keep the
-    /// connection open.
+    /// Returns whether the latest connection used a cached IP address to which the host name no longer resolves. Also
+    /// retries a failed lookup in the background, because the address may now belong to another server that would keep
+    /// the connection open.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         self.latest().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
@@ -129,11 +130,11 @@ impl Dialler {
     }
 }
 
-/// The address that has won a race.
+/// The IP address to which a connection was established, with its host name.
 pub(crate) struct DialledAddress {
     name: Arc<HostName>,
     address: SocketAddr,
-    /// Whether the lookup was still pending, or had failed.
+    /// Whether the address came from the cache, because the lookup was still pending or had failed.
     is_cached: bool,
 }
 
@@ -199,7 +200,7 @@ async fn race<T, F: Future<Output = Result<T, ConnectFault>>>(
             next_due = Instant::now() + ATTEMPT_DELAY;
             continue;
         }
-        // the attempts and the lookup live outside, so cancelling a branch loses nothing
+        // Cancelling a branch loses nothing, because the attempts and the lookup are owned outside the `select!`.
         tokio::select! {
             biased;
             () = name.wait_for_lookup(), if is_cached => (is_cached, next_due) = (false, Instant::now()),
@@ -211,7 +212,7 @@ async fn race<T, F: Future<Output = Result<T, ConnectFault>>>(
                         let is_cached = is_cached || name.has_failed();
                         return Some((connection, DialledAddress { name: Arc::clone(&name), address, is_cached }));
                     }
-                    // the name has moved during the attempt
+                    // The host name stopped resolving to this address during the attempt.
                     Ok(_) => {}
                     Err(fault) => *failure = failure.take().filter(ConnectFault::is_refusal).or(Some(fault)),
                 }

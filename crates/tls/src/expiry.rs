@@ -16,8 +16,9 @@ pub(crate) struct ChainExpiry {
 }
 
 impl ChainExpiry {
-    /// `authorities` may contain unrelated, expired and renewed CAs, so the path that stays valid longest decides. `verifies`
-    /// tells whether the chain leads to one of the given roots at the given time.
+    /// Finds the expiry of a certificate chain. `authorities` may contain unrelated, expired and renewed CAs, so the
+    /// path that stays valid longest is used. `verifies` returns whether the chain leads to one of the given roots at
+    /// the given time.
     pub(crate) fn find(
         leaf_expiry: UnixTime,
         intermediates: &[CertificateDer<'static>],

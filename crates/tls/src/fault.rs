@@ -1,4 +1,4 @@
-//! Why certificates and keys are rejected. Every message says what to do.
+//! Errors for unusable certificates and keys. Each message says how to fix the problem.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -18,12 +18,12 @@ pub enum TlsFault {
         /// The error that the operating system reported.
         source: std::io::Error,
     },
-    /// The private key's permissions give access to more users than it is meant for.
+    /// The private key file is accessible to other users.
     #[error("the private key in {path} may be read by others (mode {mode:o}); run chmod 600")]
     Exposed {
         /// The file that other users can access.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
     /// There is no certificate in the file.
@@ -38,12 +38,12 @@ pub enum TlsFault {
         /// The file that should hold a key.
         path: PathBuf,
     },
-    /// The file of CAs holds a certificate that cannot be a CA's.
+    /// The CA file contains a certificate that is not a valid CA certificate.
     #[error("the certificate in {path} is not a valid CA certificate: {why}")]
     Authority {
         /// The file of the trusted authorities.
         path: PathBuf,
-        /// The reason, in words.
+        /// The reason why the CA certificate is invalid.
         why: String,
     },
     /// The private key does not belong to the certificate.
@@ -61,7 +61,7 @@ pub enum TlsFault {
     Expired {
         /// The file that holds the certificate.
         path: PathBuf,
-        /// When it expired.
+        /// The time at which the certificate expired.
         until: String,
     },
     /// The certificate is not valid yet.
@@ -69,7 +69,7 @@ pub enum TlsFault {
     NotYetValid {
         /// The file that holds the certificate.
         path: PathBuf,
-        /// When its validity starts.
+        /// The time from which the certificate is valid.
         from: String,
     },
     /// Another CA issued the certificate.
@@ -85,7 +85,7 @@ pub enum TlsFault {
     Unusable {
         /// The file that holds the certificate.
         path: PathBuf,
-        /// The reason, in words.
+        /// The reason why the certificate cannot be used.
         why: String,
     },
     /// The certificate is for another role than the process has.

@@ -5,17 +5,17 @@ use std::path::PathBuf;
 /// Paths of certificates and keys in PEM form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
-    /// The CA's certificate; several in one file while one CA replaces another.
+    /// The file with the trusted CA certificate. It contains several certificates during a CA rotation.
     pub authority: PathBuf,
-    /// This side's own certificate and key. `None` for clients that stay anonymous.
+    /// This process's certificate and key. `None` for anonymous clients.
     pub own: Option<OwnFiles>,
 }
 
-/// The files that identify this side.
+/// The paths of this process's own certificate and private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnFiles {
-    /// This side's certificate, followed by any intermediate certificates up to the CA's.
+    /// The file with this process's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The file with the certificate's private key.
     pub key: PathBuf,
 }

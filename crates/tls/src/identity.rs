@@ -1,4 +1,4 @@
-//! One side's certificates: loaded from files, and reloaded when the files change.
+//! A process's TLS certificates, which are loaded from files and reloaded when the files change.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +32,7 @@ pub enum ApplicationProtocol {
     Http,
 }
 
-/// This side's certificates and the CAs that it trusts. Clones share their state.
+/// This process's certificate and the CAs that it trusts. Clones share their state.
 #[derive(Clone)]
 pub struct Identity(Arc<IdentityInner>);
 
@@ -96,7 +96,7 @@ impl Identity {
         })))
     }
 
-    /// The role in this side's certificate.
+    /// The role in this process's certificate.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
         self.material().role
@@ -203,8 +203,8 @@ impl Identity {
         })
     }
 
-    /// The configuration for outgoing connections: with `by_name`, the server's certificate must contain its host name.
-    /// Otherwise, only its role counts.
+    /// Returns the configuration for outgoing connections. If `verify_host_name` is set, the server's certificate must
+    /// contain its host name. Otherwise only its role is checked.
     pub(crate) fn client_config(&self, by_name: bool) -> Arc<ClientConfig> {
         let material = self.material();
         Arc::clone(if by_name { &material.by_name } else { &material.by_role })

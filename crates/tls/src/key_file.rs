@@ -10,7 +10,7 @@ use rustix::process::geteuid;
 /// Why a key file is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFault {
-    /// It cannot be read or written.
+    /// The key file cannot be read or written.
     #[error("key file {path}: {source}")]
     File {
         /// The path at which the operation failed.
@@ -18,15 +18,15 @@ pub enum KeyFault {
         /// The error that the operating system reported.
         source: io::Error,
     },
-    /// Its permissions give access to more users than it is meant for.
+    /// The key file is accessible to other users.
     #[error("key file {path} may be read by others (mode {mode:o}); run chmod 600")]
     Exposed {
         /// The file that other users can access.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// It does not hold 64 hexadecimal digits.
+    /// The key file does not contain 64 hexadecimal digits.
     #[error("key file {path} does not hold a seed of 64 hexadecimal digits")]
     Malformed {
         /// The file that should hold a key.
@@ -34,9 +34,9 @@ pub enum KeyFault {
     },
 }
 
-/// Reads a seed from a key file, whether [`write_seed`] wrote it or somebody else provided it. Others must not have access to
-/// it. The group may read a file of another user, such as a mounted secret (mode 0440). Access of the group to a file of this
-/// process's own user is removed.
+/// Reads a seed from a key file that [`write_seed`] or an operator created. The file must not be world-accessible. A
+/// file owned by another user, such as a mounted secret (mode 0440), may be group-readable. If the process's user owns
+/// the file, group access is removed.
 ///
 /// # Errors
 /// If the file cannot be read, others have access to it, or it does not hold a seed.
@@ -73,11 +73,11 @@ pub fn write_seed(path: &Path, seed: &[u8; 32]) -> Result<(), KeyFault> {
     file.sync_all().map_err(fault)
 }
 
-/// The permission bits of a key file that more users can read than should.
+/// Returns the permission bits of a key file if they are too permissive, and otherwise `None`.
 ///
-/// Orchestrators mount secrets as files of root that a group of the process may read, so files of other users may be
-/// group-readable. They also give the group access to all files of a disk, when a disk is mounted again. So access of the group
-/// to a file of this process's own user is removed here.
+/// Orchestrators mount secrets as root-owned files that the process's group may read, so files of other users may be
+/// group-readable. Orchestrators also grant group access to all files when they remount a volume, so this function
+/// removes group access from a file that the process's user owns.
 pub(crate) fn exposed(path: &Path) -> io::Result<Option<u32>> {
     let found = fs::metadata(path)?;
     let mode = found.permissions().mode() & 0o777;

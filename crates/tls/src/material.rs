@@ -30,7 +30,7 @@ const FAR_FUTURE: u64 = 253_402_300_799;
 const ALPN_GRPC: &[u8] = b"h2";
 const ALPN_HTTP: &[u8] = b"http/1.1";
 
-/// The content of the files.
+/// The contents of the CA, certificate and key files.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FileContents {
     authority: Vec<u8>,
@@ -43,11 +43,11 @@ pub(crate) struct TlsConfigs {
     pub(crate) role: Option<Role>,
     /// When this side's certificate chain expires.
     pub(crate) expires: Option<ChainExpiry>,
-    /// For connections where the server's host name has to match, too.
+    /// The client configuration that also verifies the server's host name.
     pub(crate) by_name: Arc<ClientConfig>,
-    /// For connections where only the server's role counts.
+    /// The client configuration that ignores the host name, for callers that check only the server's role.
     pub(crate) by_role: Arc<ClientConfig>,
-    /// For servers; `None` without an own certificate.
+    /// The server configurations, or `None` if this process has no certificate.
     pub(crate) servers: Option<ServerConfigs>,
 }
 
@@ -67,14 +67,14 @@ impl FileContents {
     }
 }
 
-/// Text around the PEM sections may be in any encoding.
+/// Reads a PEM file. Text outside the PEM sections may be in any encoding.
 fn read(path: &Path) -> Result<Vec<u8>, TlsFault> {
     let bytes =
         seams::files::read_text(path).map(String::into_bytes).or_else(|_no_text| seams::files::read_limited(path));
     bytes.map_err(|source| TlsFault::File { path: path.to_owned(), source })
 }
 
-/// Requires that the key is secret, as [`crate::read_seed`] does.
+/// Checks that other users cannot access the key file, as [`crate::read_seed`] does.
 fn require_secret(path: &Path) -> Result<(), TlsFault> {
     match exposed(path).map_err(|source| TlsFault::File { path: path.to_owned(), source })? {
         Some(mode) => Err(TlsFault::Exposed { path: path.to_owned(), mode }),
@@ -83,7 +83,8 @@ fn require_secret(path: &Path) -> Result<(), TlsFault> {
 }
 
 impl TlsConfigs {
-    /// Checks the files' content and builds the configurations. `serving` is the role that a server has to have.
+    /// Validates the files' contents and builds the configurations. `server_role` is the role that a server's
+    /// certificate must have.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
     pub(crate) fn of(contents: &FileContents, files: &Files, serving: Option<Role>) -> Result<Self, TlsFault> {
         let provider = Arc::new(aws_lc_rs::default_provider());
@@ -146,7 +147,7 @@ fn roots(text: &[u8], path: &Path) -> Result<RootCertStore, TlsFault> {
     Ok(roots)
 }
 
-/// Checks whether others will accept this side's certificate.
+/// Checks whether peers will accept this process's certificate.
 struct CertificateVerifier<'a> {
     chain: &'a [CertificateDer<'static>],
     roots: &'a RootCertStore,
@@ -154,7 +155,7 @@ struct CertificateVerifier<'a> {
 }
 
 impl CertificateVerifier<'_> {
-    /// Returns when the certificate expires.
+    /// Verifies the certificate, and returns its expiry time.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
     fn check(&self, own: &OwnFiles, authority: &Path, serves: bool) -> Result<UnixTime, TlsFault> {
         let path = own.certificate.clone();
@@ -238,7 +239,7 @@ fn server(
     Ok(Arc::new(config))
 }
 
-/// The same configuration, offering only HTTP/2 by ALPN.
+/// Returns a copy of `config` that offers only HTTP/2 in ALPN.
 pub(crate) fn grpc_only(config: &Arc<ClientConfig>) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(config);
     config.alpn_protocols = vec![ALPN_GRPC.to_vec()];

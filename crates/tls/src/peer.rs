@@ -9,7 +9,7 @@ use x509_cert::name::{RdnSequence, RelativeDistinguishedName};
 
 use crate::role::Role;
 
-/// The other end of a connection, as far as it has identified itself.
+/// The authenticated identity, if any, of the remote end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
     /// The connection is not secured, so the peer cannot be identified.

@@ -33,7 +33,8 @@ const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// How long a slow or failed lookup is reported, unless another lookup follows.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
-/// The most that a first lookup extends a timeout. By default, glibc tries three name servers twice, for 5 s each.
+/// The maximum time by which a host's first lookup extends a timeout. By default, glibc tries three name servers twice,
+/// for 5 s each.
 const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
@@ -54,7 +55,7 @@ pub async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
 /// Looks up the host of an address (`host:port` or a URI), so that later connections need not wait.
 pub async fn prefetch(address: &str) {
     if let Some(host) = host_of(address) {
-        // a connection attempt reports the failure
+        // Ignore a failure, because a later connection attempt reports it.
         drop(resolve(&host).await);
     }
 }
@@ -84,7 +85,7 @@ pub async fn timeout_excluding_lookup<F: Future>(
     }
 }
 
-/// Adds the slow or failed lookup of an address's host, if there is one, to the reason why the address is unreachable.
+/// Appends a description of the host's slow or failed DNS lookup, if there was one, to the error message `reason`.
 #[must_use]
 pub fn with_lookup_problem(address: &str, reason: &str) -> String {
     let problem = known_name(address).and_then(|name| name.problem());
@@ -116,14 +117,14 @@ fn host_of(address: &str) -> Option<String> {
     Some(unbracketed(address.parse::<Uri>().ok()?.host()?).to_owned())
 }
 
-/// URIs put IPv6 addresses in brackets.
+/// Removes the brackets that URIs put around IPv6 addresses.
 pub(crate) fn unbracketed(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
 type Lookup = Box<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
-/// A host name or an IP address, and what the process knows about it.
+/// A host name or IP address, with its cached lookup results.
 pub(crate) struct HostName {
     host: String,
     lookup: Lookup,
@@ -170,7 +171,7 @@ impl HostName {
         Self::shared_with(unbracketed(host), Box::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
     }
 
-    /// `lookup` is used only if the name is new.
+    /// Returns the process-wide cache entry for `host`. `lookup` is used only if the entry has to be created.
     pub(crate) fn shared_with(host: &str, lookup: Lookup) -> Arc<Self> {
         let mut names = names();
         if let Some(name) = names.get(host) {

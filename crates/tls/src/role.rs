@@ -9,13 +9,13 @@ use webpki::EndEntityCert;
 /// The role of a process or a person in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// The member with this number.
+    /// The node with this id.
     Node(u64),
     /// Checks bundles and signs certificates for them.
     Validator,
     /// Reads evidence and submits attestations.
     Prover,
-    /// Somebody who inspects and administers the cluster.
+    /// A person who inspects and administers the cluster.
     Operator,
     /// A program or person that submits transactions and reads the ledger.
     Client,
@@ -25,7 +25,7 @@ pub enum Role {
     Auditor,
 }
 
-/// A text that is not a role.
+/// The error for a string that is not a valid role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not a role: use node/NUMBER, validator, prover, desk, auditor, operator or client")]
 pub struct RoleSyntax(String);
@@ -48,13 +48,13 @@ impl Role {
         }
     }
 
-    /// Whether this is the role of a node, whatever its number.
+    /// Returns whether this is a node role, with any node id.
     #[must_use]
     pub const fn is_node(self) -> bool {
         matches!(self, Self::Node(_))
     }
 
-    /// Whether others connect to it, so that its certificate has host names.
+    /// Returns whether this role accepts connections, and therefore needs host names in its certificate.
     #[must_use]
     pub const fn serves(self) -> bool {
         matches!(self, Self::Node(_) | Self::Validator | Self::Prover | Self::Desk)
@@ -81,7 +81,7 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, RoleSyntax> {
         let role = match text.split_once('/') {
             Some(("node", name)) => {
-                // issuers such as cert-manager's CSI driver know only a pod's name, which ends in its number
+                // Issuers such as cert-manager's CSI driver know only the pod's name, which ends in the node id.
                 let is_pod =
                     |pod: &str| pod.starts_with(|first: char| first.is_ascii_lowercase()) && !pod.contains('/');
                 let number = name.rsplit_once('-').filter(|(pod, _)| is_pod(pod)).map_or(name, |(_, number)| number);

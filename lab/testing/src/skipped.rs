@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
-/// Adds a line to the list that `./test` prints at its end.
+/// Reports a skipped part of a test, and adds it to the list that `./test` prints when it finishes.
 pub fn skipped(what: &str) {
     eprintln!("SKIPPED: {what}");
     if let Ok(list) = std::env::var("SERIATIM_SKIPPED_LIST") {

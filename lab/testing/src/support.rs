@@ -1,5 +1,5 @@
-//! A ledger in memory. It runs the real code from end to end (check, bundle, certificate, admission, apply, commitments)
-//! on a state of plain maps.
+//! An in-memory ledger for tests. It runs the production code from end to end (validation, bundling, certification,
+//! admission, application and commitments), and stores the state in plain maps.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use ledger::{
 };
 use rayon::prelude::*;
 
-/// The key for a name.
+/// Derives a deterministic signing key from `name`.
 pub fn key(name: &str) -> SigningKey {
     SigningKey::from_seed(*blake3_of(name).as_bytes())
 }
@@ -38,7 +38,7 @@ pub fn party(name: &str) -> Party {
     key(name).party()
 }
 
-/// The mint issues `GOLD`, and the bank all other assets.
+/// Returns the name of a test asset's issuer: `mint` for `GOLD`, and `bank` for all other assets.
 pub fn issuer_of(symbol: &str) -> &'static str {
     if symbol == "GOLD" { "mint" } else { "bank" }
 }
@@ -51,7 +51,7 @@ pub fn identity() -> LedgerIdentity {
     LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 }
 }
 
-/// Runs jobs on several threads, and starts them in another order.
+/// An executor that runs jobs on several threads and starts them in a shuffled order.
 pub struct Scrambled;
 
 impl Parallel for Scrambled {
@@ -62,7 +62,7 @@ impl Parallel for Scrambled {
     }
 }
 
-/// One submission: a transaction, or a group.
+/// A submission to the test ledger: one transaction or one atomic group.
 #[derive(Debug, Clone)]
 pub struct Submitted {
     pub stamp: Sequence,
@@ -75,7 +75,7 @@ impl Submitted {
     }
 }
 
-/// The state as plain maps. Only the effects of batches change it.
+/// The ledger state, stored in plain maps. It changes only when the effects of a batch are applied.
 #[derive(Debug, Clone, Default)]
 pub struct MapState {
     pub live: BTreeMap<OutputId, LiveOutput>,
@@ -115,7 +115,7 @@ impl LedgerView for MapState {
     }
 }
 
-/// A ledger with one validator.
+/// An in-memory test ledger with one validator.
 pub struct TestLedger {
     pub state: MapState,
     pub commitments: Commitments,
@@ -144,7 +144,7 @@ impl TestLedger {
         self.batch_certified(&Serial, log_time, submissions, &verdicts)
     }
 
-    /// Applies a batch with these verdicts, without running the checks.
+    /// Applies a batch with the given `verdicts`, without running stateless validation.
     pub fn batch_certified(
         &mut self,
         threads: &dyn Parallel,
@@ -159,7 +159,8 @@ impl TestLedger {
         effects
     }
 
-    /// Like [`Self::batch`] for transactions of either format, on a ledger with these policies.
+    /// Validates and applies a batch on a ledger that has the signing policies in `policies`. Accepts transactions of
+    /// either format.
     pub fn batch_with_policies(
         &mut self,
         policies: &mut PolicyTable,
@@ -234,7 +235,8 @@ impl TestLedger {
         self.state.roots.insert(self.next(), self.commitments.head().log_root);
     }
 
-    /// The gateway's answers, one per member; `None` if a member was refused before the order.
+    /// Returns the gateway's response for each transaction of a batch, or `None` for a transaction that was refused
+    /// before sequencing.
     pub fn answers(effects: &BatchEffects) -> Vec<Option<(Sequence, RecordedOutcome)>> {
         let answer = |result: &MemberResult| match result {
             MemberResult::Rejected | MemberResult::ValidityTooLong { .. } | MemberResult::Forgotten => None,
@@ -247,7 +249,7 @@ impl TestLedger {
     }
 }
 
-/// The order-free verdicts, submission by submission.
+/// Returns the results of stateless validation for each submission.
 pub fn verdicts(submissions: &[Submitted]) -> Vec<Vec<Result<(), Rejection>>> {
     let received: Vec<Vec<ReceivedTransaction>> = submissions
         .iter()

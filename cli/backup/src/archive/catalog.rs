@@ -18,11 +18,12 @@ use crate::{Repository, RepositoryFault};
 
 /// Small objects are downloaded together, up to this many objects and bytes.
 const READ_AHEAD: (usize, u64) = (32, 4 << 20);
-/// The limits of the object cache. Attestations follow their batches, so an audit reads each object twice in quick succession.
+/// The limits of the object cache, in objects and bytes. Attestations follow their batches, so an audit reads each
+/// object twice in quick succession.
 const CACHED_OBJECTS: (usize, usize) = (128, 32 << 20);
 const CACHED_MANIFESTS: usize = 4;
 
-/// Consecutive batches of the log.
+/// A range of consecutive batches: either an index run or one unindexed log object.
 #[derive(Debug, Clone, Copy)]
 enum Extent {
     Indexed(Run),
@@ -41,7 +42,7 @@ impl Extent {
 /// A reader's view of the log.
 pub(super) struct Catalog {
     repository: Repository,
-    /// The objects that exist, if the index may be outdated.
+    /// The batch ranges of the log objects that actually exist. Set only if the index may be outdated.
     listing: Option<Vec<(u64, u64)>>,
     extents: Vec<Extent>,
     unindexed: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
@@ -69,7 +70,7 @@ impl Catalog {
         self.extents.is_empty()
     }
 
-    /// Lists the runs, and the log objects between and after them.
+    /// Reloads the list of index runs and of the log objects that no run covers.
     pub(super) async fn refresh(&mut self) -> Result<(), RepositoryFault> {
         let (runs, _) = self.repository.runs().await?;
         let indexed: BatchSet = runs.iter().map(|run| run.first..=run.last).collect();
@@ -96,7 +97,8 @@ impl Catalog {
         if let Some(Extent::Indexed(oldest)) = self.extents.first().copied()
             && self.repository.log_retention().await? != Some(crate::LogRetention::Forever)
         {
-            // a run stays until all its objects have expired
+            // The oldest index run may include expired objects, because a run is deleted only when all its objects have
+            // expired.
             let kept =
                 self.repository.log_within(1..=oldest.last).await?.first().map_or(oldest.last + 1, |(first, _)| *first);
             batches = batches.intersection(&(kept..=u64::MAX).into());
@@ -184,7 +186,7 @@ impl Catalog {
         Ok(found.into_values().collect())
     }
 
-    /// The objects that may have a key with this hash.
+    /// Returns the log objects that may contain a search key with this hash.
     async fn candidates(&mut self, extent: Extent, hash: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let Extent::Indexed(run) = extent else { return Ok(vec![extent.range()]) };
         let Some(page) = run.page_of(hash) else { return Ok(Vec::new()) };
@@ -196,12 +198,13 @@ impl Catalog {
 
     pub(super) async fn subtrees(&mut self, wanted: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
         let mut hashes = SubtreeHashes::new();
-        // From right to left, because the frontier of a later object has the earlier subtrees, whose own objects may have expired.
+        // Work from right to left, because a later object's Merkle frontier contains earlier subtrees whose own objects
+        // may have expired.
         let mut ordered = Vec::from_iter(&wanted);
         ordered.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
         for subtree in ordered {
             let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
-            // the object that begins where the subtree ends
+            // First try the stored frontier of the object that begins where the subtree ends.
             if let Some(IndexEntry { tree: Some(tree), .. }) = self.entry_reaching(leaves.end + 1).await?
                 && let Some(mut frontier) =
                     self.repository.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&leaves.end)
@@ -215,7 +218,8 @@ impl Catalog {
             }
             let entries = self.entries_for(leaves).await?;
             let Some(start) = entries.front() else { continue };
-            // Without a stored frontier, placeholders stand for the earlier leaves, and only later subtrees count.
+            // Without a stored frontier, use placeholders for the earlier leaves, and accept only subtrees that start
+            // after them.
             let (frontier, known_from) = match start.tree {
                 Some(tree) => {
                     (self.repository.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&start.size_before), 0)
@@ -239,7 +243,8 @@ impl Catalog {
         Ok(hashes)
     }
 
-    /// The objects from which a subtree is computed: from a stored frontier or its first leaf, up to its last leaf.
+    /// Returns the index entries of the objects needed to compute a subtree, from a stored frontier or the subtree's
+    /// first leaf up to its last leaf.
     async fn entries_for(&mut self, leaves: std::ops::Range<u64>) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
         let (mut entries, mut next) = (VecDeque::new(), self.entry_reaching(leaves.end).await?);
         while let Some(entry) = next {

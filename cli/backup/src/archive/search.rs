@@ -18,11 +18,11 @@ use crate::SearchKey;
 /// A transaction in the archive. It has not been verified.
 #[derive(Debug, Clone)]
 pub struct ArchivedTransaction {
-    /// The head after its batch.
+    /// The head after the transaction's batch.
     pub head: Head,
-    /// Its id, log position and outcome.
+    /// The transaction's id, log position and outcome.
     pub outcome: OutcomeRecord,
-    /// What it did.
+    /// The transaction's settlement events.
     pub events: Vec<SettlementEvent>,
     bytes: Vec<u8>,
 }
@@ -50,12 +50,9 @@ impl ArchiveReader {
     }
 
     /// The newest head that the archive has stored with the nodes' signatures.
-    ///
-    /// # Errors
-    /// If the storage fails.
     pub async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
         let signed = self.repository.signed_head().await.map_err(problem)?;
-        // the head may be newer than the catalog
+        // Refresh the catalog, because the head may be newer than it.
         self.contents().await.map(|_| signed)
     }
 

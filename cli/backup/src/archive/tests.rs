@@ -127,7 +127,7 @@ impl Fixture {
         ArchiveReader::new(self.repository.clone())
     }
 
-    /// Every transaction of these batches is found, and gets a receipt under the last batch's head.
+    /// Asserts that every transaction of these batches can be found, and gets a receipt under the last batch's head.
     async fn assert_readable(&self, reader: &ArchiveReader, batches: RangeInclusive<u64>) {
         let records = self.records(batches);
         let signed = SignedHead { head: records[records.len() - 1].head, signatures: Vec::new() };
@@ -194,7 +194,7 @@ async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
     fixture.index().await;
     fixture.assert_readable(&fixture.reader(), 1..=BATCHES).await;
 
-    // the log's own period and the oldest snapshot both limit what expires
+    // Both the log's retention period and the oldest snapshot limit which batches expire.
     for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
         fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
         assert_eq!(batches_of(&fixture.repository.log().await.unwrap()), (first..=BATCHES).into());

@@ -1,4 +1,4 @@
-//! Keeps the index in step with the log.
+//! Updates the archive's index as log objects are added and removed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -11,9 +11,10 @@ use crate::log::{self, batches_of, continuation};
 
 use crate::{Repository, RepositoryFault};
 
-/// The number of objects in a new run, and of runs that are merged. Tests use a small one.
+/// The number of log objects in a new index run, and the number of runs in a merge. Tests use a small value.
 const FAN_IN: usize = if cfg!(test) { 3 } else { 16 };
-/// Runs of this level describe 65,536 objects, which is a week with the default interval and a manifest of 5 MB.
+/// The highest merge level. A run of this level describes 65,536 objects (a week at the default interval), and has a 5
+/// MB manifest.
 const LEVEL_MAX: u64 = 3;
 /// The limit of keys in a merged run (1.6 GB), because new objects are not indexed during a merge.
 const MERGED_KEYS_MAX: u64 = 1 << 27;
@@ -33,7 +34,8 @@ impl Repository {
             objects.truncate(objects.partition_point(|(_, end)| *end < last) + 1);
             for objects in objects.chunks(FAN_IN) {
                 let previous = runs.iter().find(|run| run.last + 1 == next);
-                // The first frontier must be fetched before it is pruned, and readers do not list an object that begins within a run.
+                // Defer a partial run only if it directly follows another run at the end of the log. The first frontier
+                // must be fetched before it is pruned, and readers do not list an object that begins within a run.
                 let can_wait = previous.is_some() && objects[0].0 == next && stored.last() == Some(last);
                 if can_wait && objects.len() < FAN_IN {
                     break;
@@ -49,7 +51,7 @@ impl Repository {
         while let Some(start) = runs.windows(FAN_IN).position(can_merge) {
             let merged = self.merge(&runs[start..start + FAN_IN]).await?;
             for replaced in runs.splice(start..start + FAN_IN, [merged]).collect::<Vec<_>>() {
-                // storage may forbid this, and readers ignore the run
+                // Ignore errors: the storage may forbid deletion, and readers skip replaced runs.
                 drop(self.delete_run(&replaced).await);
             }
         }
@@ -139,7 +141,7 @@ impl Repository {
         Ok(self.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&run.size_after))
     }
 
-    /// Writes one run for several, holding about one page of each in memory.
+    /// Merges consecutive runs into one, holding about one page of each input in memory.
     async fn merge(&self, runs: &[Run]) -> Result<Run, RepositoryFault> {
         let merged = Run {
             first: runs[0].first,

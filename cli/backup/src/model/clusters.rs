@@ -1,4 +1,5 @@
-//! Clusters whose ledgers have one name, and what an operator does to them. A ledger is only its heads.
+//! Simulated clusters that share a ledger name, and operator actions on them. Each ledger is modelled only by its
+//! heads.
 
 use borsh::BorshDeserialize;
 use bytes::Bytes;
@@ -27,17 +28,18 @@ pub(super) type Sender = (u8, bool);
 pub(super) struct ModelCluster {
     number: u8,
     has_incarnation: bool,
-    /// By batch.
+    /// The ledger's heads, indexed by batch number.
     heads: Vec<Head>,
     earliest_batch: u64,
 }
 
-/// When a batch was really ordered. Backups do not read the field that carries this.
+/// Returns the true simulated time at which a batch was sequenced. The model stores it in `epoch`, which backups do not
+/// read.
 pub(super) const fn true_time_ms(head: &Head) -> u64 {
     head.epoch
 }
 
-/// A value that begins with these bytes, and is otherwise empty.
+/// Deserialises a value from `bytes` padded with zeros, so that its remaining fields are empty.
 fn padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
     bytes.extend([0; 256]);
     T::deserialize(&mut &bytes[..]).unwrap()
@@ -71,7 +73,7 @@ impl ModelCluster {
         self.heads.push(Head { batch: before.batch + 1, log_root, log_time, epoch: true_ms, ..before });
     }
 
-    /// One file that snapshots share for a while, and one that is new in each.
+    /// Builds a snapshot with two files: one that consecutive snapshots share, and one that changes with every batch.
     fn snapshot(&self) -> Vec<Part> {
         let head = self.head();
         let contents = [format!("a {} {}", self.number, head.batch / 40), format!("b {} {}", self.number, head.batch)];
@@ -94,7 +96,8 @@ impl ModelCluster {
 }
 
 impl BackupSimulation {
-    /// Each cluster orders a batch. A second one orders two, so that it is first behind and then ahead.
+    /// Appends batches to every cluster. The second cluster appends two at a time, so that it starts behind the first
+    /// cluster and then overtakes it.
     pub(super) fn settle(&mut self) {
         let now_ms = self.elapsed_ms();
         for cluster in &mut self.clusters {
@@ -124,7 +127,7 @@ impl BackupSimulation {
         }
     }
 
-    /// Starts a second cluster from a batch of the first, at its addresses. Batch 0 makes it anew.
+    /// Restores a second cluster from a batch of the first, at the same addresses. Batch 0 creates an empty ledger.
     fn restore(&mut self, batch: u64) {
         let has_incarnation = self.clusters[0].has_incarnation || self.draw(2) == 0;
         let heads = self.clusters[0].heads[..=usize::try_from(batch).unwrap()].to_vec();
@@ -204,7 +207,8 @@ impl BackupNode for ModelNode {
     async fn snapshot(&self, _: wire::BackupRequest) -> Result<Parts, Problem> {
         let parts = self.ask(|cluster| Ok(cluster.snapshot()))?;
         let mut simulation = self.shared.get();
-        // the worst time for it: the snapshot is of the old cluster, and the successor begins just where the repository ends
+        // Restore at the worst time: the snapshot comes from the old cluster, and the new cluster starts exactly where
+        // the repository ends.
         if simulation.restores_at_next_snapshot && simulation.clusters.len() == 1 {
             let end = simulation.moments.keys().last().copied().unwrap_or_default();
             simulation.restore(end);

@@ -1,4 +1,5 @@
-//! Object storage in memory that fails. It sees every write, and so tells the naive model what has been backed up.
+//! In-memory object storage with fault injection. It observes every write, and updates the naive model with the batches
+//! that have been backed up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(super) enum Rights {
     Writer,
     Reader,
     ReadOnly,
-    /// Reads only, at once and without failures.
+    /// Read-only access for the test's own checks, without latency or injected failures.
     Checker,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct ModelStorage {
     processes: Vec<ProcessState>,
     pub(super) flaky_until: Instant,
     pub(super) outage_until: Instant,
-    /// The process that last changed anything but claims and pins, and all that did so before it.
+    /// The processes that have modified objects other than claims and pins, in order.
     writers: Vec<usize>,
     last_claimant: Option<usize>,
     heads: Vec<Head>,
@@ -142,7 +143,7 @@ impl BackupSimulation {
     }
 }
 
-/// A process that uses the storage. It ends when this is dropped.
+/// A simulated process that uses the storage. Dropping the value simulates the process's exit.
 pub(super) struct ModelProcess(ModelConnection);
 
 #[derive(Debug, Clone)]

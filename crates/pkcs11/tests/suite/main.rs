@@ -20,11 +20,12 @@ use pkcs11::{Fault, TokenKey, Uri};
 const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const PIN: &str = "correct pin";
 
-/// Two tokens, `bank` and `spare`.
+/// A SoftHSM2 test directory with two tokens, `bank` and `spare`.
 struct Hsm(PathBuf);
 
 impl Hsm {
-    /// SoftHSM2 is configured through the environment, so the test repeats itself in a child process. Returns `None` in the parent.
+    /// Reruns the current test in a child process, because SoftHSM2 is configured through the environment. Returns the
+    /// fixture in the child, and `None` in the parent.
     fn in_child_process() -> Option<Self> {
         if let Some(directory) = env::var_os("TEST_HSM") {
             return Some(Self(directory.into()));
@@ -88,7 +89,8 @@ fn session() -> Session {
         .unwrap()
 }
 
-/// Signs concurrently, and often enough to meet both forms of an ECDSA signature.
+/// Asserts that `keys` produce valid signatures concurrently. Signs often enough to produce both forms of an ECDSA
+/// signature.
 async fn assert_signing(keys: &[TokenKey]) {
     let sign = async |(byte, key): (u8, &TokenKey)| {
         assert!(key.public_key().verifies(&[byte; 48], &key.sign([byte; 48]).await.unwrap()));
@@ -208,7 +210,8 @@ fn softhsm_uris_must_select_one_suitable_key() {
     }
 }
 
-/// SoftHSM2 generates DER-wrapped points, so this test stores raw ones. They belong to other private keys.
+/// SoftHSM2 generates DER-wrapped points, so this test stores raw points. The points belong to other private keys, so
+/// signature verification must fail.
 #[tokio::test]
 #[ignore = "needs softhsm2"]
 async fn softhsm_raw_points_are_read_and_signatures_are_verified() {

@@ -5,32 +5,35 @@ use ledger::{AssetDescription, AssetType, Sequence};
 use super::{ConversionFault, description};
 use crate::wire;
 
-/// Whether an output of an asset was created while it had no description. Then people have counted it in minor units.
+/// Whether an output of an asset was created before the asset had a description. If so, users have counted the asset in
+/// minor units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UndescribedUse {
-    /// It was described first, or it has neither been described nor used.
+    /// The asset was described before its first use, or has been neither described nor used.
     Unused,
-    /// It was used before its description or in the same transaction, or it is in use and has none.
+    /// The asset was used before, or in, the transaction that described it, or is in use without a description.
     Used,
-    /// The ledger cannot tell: the description was pruned before its nodes recorded this.
+    /// Unknown, because the describing transaction was pruned before nodes began to record this information.
     Unknown,
 }
 
-/// What the ledger knows about an asset. Once the asset has a description, this never changes.
+/// An asset's description, and whether the asset was used before it was described. The status never changes once the
+/// asset has a description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AssetStatus {
-    /// What the issuer says about it.
+    /// The issuer's description of the asset, if any.
     pub description: Option<AssetDescription>,
-    /// The place of the description in the order.
+    /// The log position of the transaction that described the asset.
     pub described_at: Option<Sequence>,
-    /// Whether it was used without a description.
+    /// Whether the asset was used before it had a description.
     pub undescribed_use: UndescribedUse,
 }
 
 impl AssetStatus {
-    /// The status of an asset with this description at this place. `used_undescribed` is `None` if it is not known.
+    /// Creates a status from the asset's description and that description's log position. `used_undescribed` is `None`
+    /// if unknown.
     #[must_use]
     pub fn new(description: Option<(Sequence, AssetDescription)>, used_undescribed: Option<bool>) -> Self {
         let (described_at, description) = description.unzip();
@@ -42,7 +45,8 @@ impl AssetStatus {
         Self { description, described_at, undescribed_use }
     }
 
-    /// Reads the answer to a question about this asset. A use that this program does not know is unknown.
+    /// Decodes a node's response to a status query for `asset`. An unrecognised value of `undescribed_use` becomes
+    /// `Unknown`.
     ///
     /// # Errors
     /// If a field is invalid.
@@ -56,8 +60,8 @@ impl AssetStatus {
         Ok(Self::new(found.map(|found| (Sequence::new(wire.described_at), found)), used_undescribed))
     }
 
-    /// Whether a number without a decimal point may mean minor units as well as whole ones: the asset has decimals, and is not known to
-    /// have had them from the start.
+    /// Returns whether an amount without a decimal point is ambiguous between minor and whole units. This is the case
+    /// if the asset has decimals and may have been used before it was described.
     #[must_use]
     pub fn needs_decimal_point(&self) -> bool {
         self.description.as_ref().is_some_and(|description| description.decimals > 0)

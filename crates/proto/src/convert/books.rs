@@ -9,7 +9,7 @@ use super::{ConversionFault, Doubt, parties};
 use crate::wire::find_position_request::After;
 use crate::{Problem, wire};
 
-/// The most references in one lookup. With 64 legs each, the response has a few megabytes.
+/// The maximum number of references in one lookup. With 64 legs each, the response has a few megabytes.
 pub const REFERENCES_MAX: usize = 256;
 
 /// The events of one batch that concern a watcher, with their effects.
@@ -17,16 +17,16 @@ pub const REFERENCES_MAX: usize = 256;
 pub struct BatchChanges {
     /// The head after the batch.
     pub head: Head,
-    /// Empty if this only reports progress.
+    /// The batch's events. Empty if the message only reports progress.
     pub events: Vec<ChangeEvent>,
 }
 
 /// An owner's balances.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Balances {
-    /// The head at which they were read.
+    /// The head at which the balances were read.
     pub head: Head,
-    /// Without the assets of which the owner has nothing.
+    /// The balance of each asset. Assets that the owner does not hold are omitted.
     pub assets: AssetBalances,
 }
 
@@ -35,18 +35,19 @@ pub struct Balances {
 pub struct LogPosition {
     /// The batch before the position.
     pub batch: u64,
-    /// The size of the log after that batch.
+    /// The number of transactions in the log after `batch`.
     pub size: Sequence,
-    /// The root of the log after that batch.
+    /// The Merkle root of the log after `batch`.
     pub log_root: Hash,
-    /// The time of that batch, or of the next one if it is pruned.
+    /// The log time of `batch`, or of the next batch if `batch` has been pruned.
     pub log_time: LogTime,
     /// The newest head at the time of the lookup.
     pub newest: Head,
 }
 
 impl LogPosition {
-    /// Searches the batches from `earliest` to `newest`. `read` returns a batch's head and its number of transactions.
+    /// Finds the requested position among the batches from `earliest` to `newest`. `read` returns a batch's head and
+    /// its number of transactions.
     ///
     /// # Errors
     /// If the position is not retained, or a read fails.

@@ -20,18 +20,18 @@ pub struct Cluster {
     pub members: Vec<Member>,
 }
 
-/// A node as clients learn of it.
+/// A cluster member, as reported to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The number of the node.
+    /// The node id.
     pub node: u64,
-    /// The address of its gRPC server.
+    /// The address of the node's gRPC server.
     pub address: String,
-    /// Whether it is a voter.
+    /// Whether the node is a Raft voter.
     pub voter: bool,
-    /// The key that signs its heads, if known.
+    /// The key with which the node signs heads, if known.
     pub key: Option<Party>,
-    /// The address of its HTTP server, if known.
+    /// The address of the node's HTTP server, if known.
     pub http_address: Option<String>,
 }
 
@@ -81,10 +81,10 @@ impl From<&Member> for wire::Member {
 
 macro_rules! limit_fields {
     ($($field:ident),+) => {
-        /// Reads limits. All of them are required: zero counts as missing.
+        /// Decodes limits from their wire form. Every limit is required, and zero counts as missing.
         ///
         /// # Errors
-        /// If a limit is missing, or too large for this machine's numbers.
+        /// If a limit is missing, or does not fit its integer type on this platform.
         pub fn limits(wire: &wire::Limits) -> Result<Limits, ConversionFault> {
             Ok(Limits { $($field: limit(stringify!($field), wire.$field)?,)+ })
         }

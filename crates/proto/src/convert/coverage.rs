@@ -1,4 +1,4 @@
-//! Which batches are proved and archived.
+//! Wire conversions for proof coverage, which records the batches that are proved and archived.
 
 use ledger::coverage::{BatchSet, Coverage};
 
@@ -6,13 +6,13 @@ use super::fields::id_bytes;
 use super::{ConversionFault, canonical};
 use crate::wire;
 
-/// The ranges of a set.
+/// Converts a set of batches to contiguous ranges in wire form.
 #[must_use]
 pub fn batch_ranges(batches: &BatchSet) -> Vec<wire::BatchRange> {
     batches.ranges().map(|range| wire::BatchRange { first: *range.start(), last: *range.end() }).collect()
 }
 
-/// The batches of these ranges.
+/// Converts ranges in wire form to a set of batches.
 #[must_use]
 pub fn batch_set(ranges: &[wire::BatchRange]) -> BatchSet {
     ranges.iter().map(|range| range.first..=range.last).collect()

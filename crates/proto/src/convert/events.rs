@@ -1,4 +1,4 @@
-//! Events, and descriptions of assets.
+//! Wire conversions for settlement events and asset descriptions.
 
 use ledger::note::DECIMALS_MAX;
 use ledger::{
@@ -10,7 +10,7 @@ use super::fields::{canonical, encoded, id_bytes, identifier, narrow, parsed, re
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
-/// The events of one batch that a watcher has asked for.
+/// The events of one batch that match a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchEvents {
     /// The head of the ledger after the batch.
@@ -123,7 +123,7 @@ fn leg_to_wire(leg: &Leg) -> wire::Leg {
 /// Reads an asset type.
 ///
 /// # Errors
-/// If it is missing, or a field is invalid.
+/// If the asset is missing, or one of its fields is invalid.
 pub fn asset(wire: Option<&wire::Asset>) -> Result<AssetType, ConversionFault> {
     let wire = required("asset", wire)?;
     Ok(AssetType { issuer: identifier("issuer", &wire.issuer)?, symbol: parsed("symbol", &wire.symbol)? })
@@ -135,7 +135,7 @@ pub fn asset_to_wire(asset: &AssetType) -> wire::Asset {
     wire::Asset { issuer: id_bytes(&asset.issuer), symbol: asset.symbol.as_str().to_owned() }
 }
 
-/// Reads the answer to a question about this asset.
+/// Decodes a node's response to a query for the description of `asset`. Returns `None` if the asset has no description.
 ///
 /// # Errors
 /// If a field is invalid.

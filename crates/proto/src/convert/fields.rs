@@ -1,4 +1,4 @@
-//! Single fields: identifiers, canonical bytes, numbers.
+//! Wire conversions for individual fields: identifiers, canonical encodings and numbers.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -12,9 +12,9 @@ use super::{ConversionFault, Doubt};
 
 /// A 32-byte identifier of the ledger.
 pub trait Identifier: Copy {
-    /// Makes an identifier of 32 bytes.
+    /// Creates an identifier from its 32 bytes.
     fn wrap(bytes: [u8; 32]) -> Self;
-    /// The 32 bytes.
+    /// Returns the identifier's 32 bytes.
     fn bytes(&self) -> &[u8; 32];
 }
 
@@ -34,10 +34,10 @@ macro_rules! identifiers {
 
 identifiers!(AtomicGroupId, ClusterId, Hash, OutputId, Party, TermsId, TransactionId);
 
-/// Reads an identifier.
+/// Decodes a 32-byte identifier from a message field.
 ///
 /// # Errors
-/// If it is missing or not 32 bytes long.
+/// If the field is missing or is not 32 bytes long.
 pub fn identifier<T: Identifier>(field: &'static str, bytes: &[u8]) -> Result<T, ConversionFault> {
     if bytes.is_empty() {
         return Err(ConversionFault::missing(field));
@@ -46,10 +46,10 @@ pub fn identifier<T: Identifier>(field: &'static str, bytes: &[u8]) -> Result<T,
     Ok(T::wrap(bytes.try_into().map_err(wrong_length)?))
 }
 
-/// Reads canonical bytes.
+/// Decodes a value from its canonical encoding in a message field.
 ///
 /// # Errors
-/// If they are missing, or not exactly one canonical encoding.
+/// If the field is missing, or is not exactly one canonical encoding.
 pub fn canonical<T: BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Result<T, ConversionFault> {
     if bytes.is_empty() {
         return Err(ConversionFault::missing(field));
@@ -57,10 +57,10 @@ pub fn canonical<T: BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Resu
     T::try_from_slice(bytes).map_err(|fault| ConversionFault::new(field, Doubt::NotCanonical(fault.to_string())))
 }
 
-/// Reads a text.
+/// Parses a value from a text field.
 ///
 /// # Errors
-/// If it is not a valid value.
+/// If the text is not a valid value of type `T`.
 pub fn parsed<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, ConversionFault> {
     text.parse().map_err(|fault: T::Err| ConversionFault::new(field, Doubt::NotCanonical(fault.to_string())))
 }
@@ -75,7 +75,7 @@ pub(super) fn id_bytes<T: Identifier>(value: &T) -> Bytes {
     Bytes::copy_from_slice(value.bytes())
 }
 
-/// Requires a part of a message.
+/// Returns the value of a required field, or an error if the field is missing.
 pub(super) fn required<T>(field: &'static str, part: Option<T>) -> Result<T, ConversionFault> {
     part.ok_or(ConversionFault::missing(field))
 }

@@ -9,10 +9,11 @@ use super::{ConversionFault, Doubt};
 use crate::problem::{Problem, explain};
 use crate::wire;
 
-/// The members of a submission: one transaction, or those of an atomic group. Their content is not checked here.
+/// Returns the encoded transactions of a submission: one transaction, or the members of an atomic group. Their content
+/// is not validated.
 ///
 /// # Errors
-/// If there are none, one is empty, or there are more than a group may have.
+/// If the submission has no transactions, an empty transaction, or more than `members_max` transactions.
 pub fn members(submission: &wire::Submission, members_max: usize) -> Result<&[Bytes], ConversionFault> {
     let members = submission.transactions.as_slice();
     if members.is_empty() || members.iter().any(Bytes::is_empty) {
@@ -25,28 +26,28 @@ pub fn members(submission: &wire::Submission, members_max: usize) -> Result<&[By
     Ok(members)
 }
 
-/// A node's answer about one submitted transaction.
+/// A node's response for one submitted transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The transaction that was submitted.
     pub transaction: TransactionId,
-    /// Its result, as far as the node knows.
+    /// The transaction's result, as far as the node knows.
     pub decision: Decision,
 }
 
 /// The result of a submitted transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// It was ordered, and then committed or was rejected.
+    /// The transaction was sequenced, and then either committed or rejected.
     Sequenced {
-        /// Its record in the ledger.
+        /// The transaction's outcome record.
         record: OutcomeRecord,
-        /// The batch that contains it.
+        /// The batch that contains the transaction.
         batch: u64,
     },
-    /// It was rejected before it was ordered, and has no place in the order.
+    /// The transaction was rejected before sequencing, and has no log position.
     Rejected(Rejection),
-    /// The node does not know.
+    /// The node does not know the transaction's outcome.
     Unknown(Problem),
 }
 
@@ -107,12 +108,12 @@ fn reason_of(record: &OutcomeRecord) -> Option<wire::Reason> {
     }
 }
 
-/// A node's answer about one submission.
+/// A node's response to one submission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubmissionResult {
     /// The number that the client gave the submission.
     pub tag: u64,
-    /// One answer per member, or the reason why the node accepted nothing.
+    /// One response per transaction, or the reason why the node refused the whole submission.
     pub answers: Result<Vec<Answer>, Problem>,
 }
 
@@ -143,28 +144,30 @@ impl From<&SubmissionResult> for wire::SubmissionResult {
 /// A transaction's status at a node, as of a head.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionStatus {
-    /// Its record in the ledger and the batch that contains it; `None` if it has not been ordered.
+    /// The transaction's outcome record and batch, or `None` if it has not been sequenced.
     pub sequenced: Option<(OutcomeRecord, u64)>,
-    /// Its canonical bytes, if they were asked for and are still kept.
+    /// The transaction's canonical bytes, if they were requested and have not been pruned.
     pub body: Option<Bytes>,
     /// The head at which the status was read.
     pub head: Head,
-    /// If the transaction has no record here, and its validity ended by this time, it may have been ordered and then pruned.
+    /// The log time up to which history has been pruned. A transaction that has no record, and that expired by this
+    /// time, may have been sequenced and then pruned.
     pub forgotten_until: LogTime,
 }
 
 impl TransactionStatus {
-    /// What the transaction did, if it has committed and its bytes were asked for.
+    /// Returns the transaction's events. The list is empty unless the transaction committed and its bytes were
+    /// requested.
     #[must_use]
     pub fn events(&self) -> Vec<SettlementEvent> {
         let received = self.body.as_ref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         self.sequenced.iter().zip(received).flat_map(|((record, _), received)| record.events(&received)).collect()
     }
 
-    /// Reads the answer to a question about this transaction.
+    /// Decodes a node's response to a status query for `transaction`.
     ///
     /// # Errors
-    /// If a field is invalid, or the answer is about another transaction.
+    /// If a field is invalid, or the response is for a different transaction.
     pub fn of(transaction: &TransactionId, wire: &wire::TransactionStatus) -> Result<Self, ConversionFault> {
         let head: Head = canonical("head", &wire.head)?;
         let sequenced = if wire.record.is_empty() {

@@ -1,4 +1,4 @@
-//! Live and consumed outputs, and proposals.
+//! Wire conversions for unspent outputs, consumed outputs and proposals.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::fields::{canonical, encoded, id_bytes, identifier, narrow, required};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
-/// Reads a live output. Its identifier has to be the hash of its content and origin.
+/// Decodes an unspent output, and checks that its id is the hash of its content and origin.
 ///
 /// # Errors
 /// If a field is invalid, or the identifier does not match.
@@ -27,7 +27,7 @@ pub fn live_output(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFaul
     Ok(LiveOutput { id, origin, place, contract })
 }
 
-/// Converts a live output to its wire form.
+/// Converts an unspent output to its wire form.
 #[must_use]
 pub fn live_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
     let kind = match output.contract {
@@ -48,12 +48,12 @@ pub fn live_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
     }
 }
 
-/// A consumed output, and the place of the transaction that consumed it.
+/// A consumed output, and the log position of the transaction that consumed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Consumed {
-    /// The output as it was while it was live.
+    /// The output that was consumed.
     pub output: LiveOutput,
-    /// The place of its consumer in the order.
+    /// The log position of the transaction that consumed the output.
     pub spender: Sequence,
 }
 
@@ -63,7 +63,7 @@ impl TryFrom<&wire::ConsumedOutput> for Consumed {
     fn try_from(wire: &wire::ConsumedOutput) -> Result<Self, ConversionFault> {
         let output = live_output(required("output", wire.output.as_ref())?)?;
         let spender = Sequence::new(wire.spender_sequence);
-        // a transaction consumes only outputs of earlier ones, never its own
+        // A transaction can consume only the outputs of earlier transactions, never its own.
         if spender <= output.place.sequence {
             return Err(ConversionFault::new("spender_sequence", Doubt::Contradicts("output")));
         }

@@ -1,4 +1,4 @@
-//! How much of the ledger is proved, and by whom.
+//! Wire conversions for the proof progress of the ledger and of each prover.
 
 use ledger::{Hash, Party};
 
@@ -11,7 +11,8 @@ use crate::wire;
 pub struct ProofStatus {
     /// The number of attestations so far, which is also the number of the last one.
     pub attestations: u64,
-    /// Up to this batch, enough provers have proved every batch. Each counts from the first batch that it attested.
+    /// The batch up to which the required number of provers have proved every batch. Each prover counts from the first
+    /// batch that it attested.
     pub attested_batch: u64,
     /// How many provers have to agree.
     pub required: u16,
@@ -22,19 +23,19 @@ pub struct ProofStatus {
 /// A configured prover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProverStatus {
-    /// The key that signs its attestations.
+    /// The key with which the prover signs attestations.
     pub key: Party,
-    /// The hash of its last attestation, which the next one has to name; `None` if there is none.
+    /// The hash of the prover's last attestation, if any. The next attestation must chain to this hash.
     pub last: Option<Hash>,
-    /// The number of its last attestation.
+    /// The sequence number of the prover's last attestation.
     pub number: u64,
-    /// The last batch that its attestations cover.
+    /// The last batch that the prover has attested.
     pub last_batch: u64,
-    /// Batches that it proved.
+    /// The number of batches that the prover has proved.
     pub proved: u64,
-    /// Batches that it could not decide.
+    /// The number of batches for which the prover's verdict was inconclusive.
     pub inconclusive: u64,
-    /// The batch that it found to be wrong, or at which it went wrong itself, and a description.
+    /// The batch that the prover refuted, or at which the prover itself was faulty, with a description.
     pub alarm: Option<(u64, String)>,
 }
 
@@ -45,8 +46,8 @@ impl ProofStatus {
         self.provers.iter().find(|prover| prover.key == *key)
     }
 
-    /// The last batch that `required` of the provers with these keys have attested, whatever their verdicts; 0 if there are
-    /// fewer provers.
+    /// Returns the last batch that at least `required` of the provers in `keys` have attested, regardless of verdict.
+    /// Returns 0 if there are too few such provers.
     #[must_use]
     pub fn spoken_of(&self, keys: &[Party], required: usize) -> u64 {
         let counted = self.provers.iter().filter(|prover| keys.contains(&prover.key));

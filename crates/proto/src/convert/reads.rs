@@ -10,20 +10,20 @@ use super::outputs::{Consumed, Proposal, live_output, live_output_to_wire};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
-/// How recent the state has to be that an answer is read from.
+/// The consistency level of a read, which sets how recent the state must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// Whatever the node has applied.
+    /// Reads the state that the node has applied so far, which may be stale.
     Local,
-    /// At least this many transactions.
+    /// Reads a state that includes at least this many transactions.
     AtLeast(Sequence),
-    /// Everything that was acknowledged anywhere before the call. The default for a request without a level.
+    /// Reads a state that includes every write acknowledged by any node before the call. This is the default.
     #[default]
     Linearizable,
 }
 
 impl Consistency {
-    /// Reads a level; without one, returns the strictest.
+    /// Decodes a consistency level. An absent level means `Linearizable`, the strictest.
     ///
     /// # Errors
     /// If a level is named, but set to false.
@@ -55,19 +55,19 @@ impl From<Consistency> for wire::Consistency {
 /// Reads a list of parties.
 ///
 /// # Errors
-/// If one is not 32 bytes long.
+/// If a party id is not 32 bytes long.
 pub fn parties(field: &'static str, wire: &[Bytes]) -> Result<Vec<Party>, ConversionFault> {
     wire.iter().map(|party| identifier(field, party)).collect()
 }
 
-/// A page of an owner's live outputs.
+/// A page of an owner's unspent outputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holdings {
     /// The outputs, in the node's order.
     pub outputs: Vec<LiveOutput>,
     /// The head at which the page was read.
     pub head: Head,
-    /// The position of the next page, if there is one. Opaque.
+    /// An opaque cursor for the next page, if there is one.
     pub next: Option<Bytes>,
 }
 
@@ -104,7 +104,7 @@ pub struct Proposals {
     pub proposals: Vec<Proposal>,
     /// The head at which the page was read.
     pub head: Head,
-    /// The next page starts after these terms, if there is one.
+    /// The cursor for the next page, if there is one. That page starts after this terms id.
     pub next: Option<TermsId>,
     /// The transaction that settled the terms, if the request named terms and they have settled.
     pub settled_by: Option<TransactionId>,
@@ -112,20 +112,21 @@ pub struct Proposals {
     pub refund: Option<Refund>,
 }
 
-/// The state of terms, as far as the ledger keeps its history.
+/// The status of settlement terms, according to the ledger's retained history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TermsStatus {
-    /// Funds are locked to them, and they can settle.
+    /// Funds are locked to the terms, and the terms can settle.
     Open,
-    /// Their proposal expired. Holds the transaction that returned the funds; `None` while they are still locked.
+    /// The proposal has expired. Holds the transaction that returned the funds, or `None` while the funds are still
+    /// locked.
     Expired(Option<TransactionId>),
-    /// This transaction settled them.
+    /// The terms were settled by this transaction.
     Settled(TransactionId),
     /// The payer took its funds back with this transaction.
     Withdrawn(TransactionId),
-    /// A party rejected them with this transaction.
+    /// A party rejected the terms with this transaction.
     Rejected(TransactionId),
-    /// They were never proposed, or ended before the kept history.
+    /// The terms were never proposed, or were closed before the retained history begins.
     Unknown,
 }
 
@@ -145,7 +146,7 @@ impl TermsStatus {
 }
 
 impl Proposals {
-    /// The status at this time of the terms that the request named.
+    /// Returns the status, at the time `now`, of the terms that the request specified.
     #[must_use]
     pub fn terms_status(&self, now: LogTime) -> TermsStatus {
         match (self.settled_by, self.proposals.first(), self.refund) {
@@ -191,16 +192,16 @@ impl From<&Proposals> for wire::ListProposalsResponse {
     }
 }
 
-/// A batch as its watchers see it.
+/// The changes made by one batch, as sent to subscribers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update {
     /// The head of the ledger after the batch.
     pub head: Head,
-    /// Outputs that the batch created and that are still live at its end.
+    /// Outputs that the batch created and that are still unspent at its end.
     pub created: Vec<LiveOutput>,
     /// Outputs that the batch consumed, including those that it created itself.
     pub consumed: Vec<Consumed>,
-    /// The outcome records, if they were asked for.
+    /// The outcome records, if the subscriber requested them.
     pub records: Vec<OutcomeRecord>,
     /// The proposals that the batch made.
     pub proposals: Vec<Proposal>,

@@ -1,4 +1,4 @@
-//! The status of a reference.
+//! Wire conversions for the status of a settlement reference.
 
 use ledger::memory::{ForgottenReferences, ReferenceStatus};
 use ledger::{Head, LogTime, SettlementEvent};

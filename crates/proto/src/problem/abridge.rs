@@ -2,14 +2,14 @@
 
 /// The size limit of an error message, in bytes. This is several times the longest explanation.
 pub const MESSAGE_BYTES_MAX: usize = 2_048;
-/// The size limit of a message that lists many problems, such as the questions about a file.
+/// The size limit, in bytes, of a message that lists many errors, such as the ambiguities in a trade file.
 pub const REPORT_BYTES_MAX: usize = 16 * 1_024;
 /// The size limit of text without white space. Keys, signatures and usual paths are shorter.
 const WORD_BYTES_MAX: usize = 400;
 const OMISSION: &str = "[...]";
 
-/// Omits the middle of each oversized word, and then of the message if it still exceeds `bytes_max`. The start and the end are kept,
-/// because they usually state the cause and the remedy.
+/// Shortens a message by omitting the middle of each oversized word, and then of the whole message if it still exceeds
+/// `bytes_max`. The start and the end are preserved, because they usually state the cause and the remedy.
 #[must_use]
 pub fn abridged(message: String, bytes_max: usize) -> String {
     if message.len() <= WORD_BYTES_MAX.min(bytes_max) {

@@ -11,7 +11,8 @@ use super::{Problem, ProblemKind, Violation};
 pub const ERROR_DOMAIN: &str = "seriatim";
 
 const CODE_KEY: &str = "code";
-/// The name as in JSON; the reason has it in the form that `google.rpc.ErrorInfo` demands.
+/// The metadata key for the error's name as spelt in JSON. The `reason` field has the same name in the format that
+/// `google.rpc.ErrorInfo` requires.
 const NAME_KEY: &str = "name";
 const EARLIEST_KEY: &str = "earliest_batch";
 
@@ -40,7 +41,7 @@ impl From<&Problem> for Status {
     }
 }
 
-/// `NoLeader` as `NO_LEADER`.
+/// Converts an error name such as `NoLeader` to `NO_LEADER`.
 fn reason(name: &str) -> String {
     let word = |(index, letter): (usize, char)| {
         let begins = letter.is_ascii_uppercase() && index > 0;
@@ -82,8 +83,8 @@ impl From<Status> for Problem {
     }
 }
 
-/// The problem behind a status that a library or a proxy made, not a Seriatim node. If the status leaves open whether the
-/// request was executed, the outcome is unknown.
+/// Maps a status from a library or proxy, rather than from a Seriatim node, to an error kind. If the status does not
+/// show whether the request was executed, the outcome is unknown.
 fn kind_of_foreign(code: Code) -> ProblemKind {
     match code {
         Code::DeadlineExceeded => ProblemKind::Timeout,

@@ -4,27 +4,27 @@ use tonic::Code;
 
 use super::{CatalogueEntry, Effect, Family, Retry};
 
-/// The numbers of the refusals that a desk makes itself.
+/// The error codes of the refusals that a desk generates itself.
 pub mod codes {
-    /// `Insufficient` in the catalogue.
+    /// The error code of `Insufficient`: the party has insufficient funds.
     pub const INSUFFICIENT: u16 = 400;
-    /// `NoKey` in the catalogue.
+    /// The error code of `NoKey`: the desk does not hold the party's key.
     pub const NO_KEY: u16 = 418;
-    /// `ReferenceTaken` in the catalogue.
+    /// The error code of `ReferenceTaken`: the party has already used the reference for something else.
     pub const REFERENCE_TAKEN: u16 = 419;
-    /// `NotProposed` in the catalogue.
+    /// The error code of `NotProposed`: no open proposal has these terms.
     pub const NOT_PROPOSED: u16 = 420;
-    /// `NameTaken` in the catalogue.
+    /// The error code of `NameTaken`: the name is already in use.
     pub const NAME_TAKEN: u16 = 421;
-    /// `ProposalEnded` in the catalogue.
+    /// The error code of `ProposalEnded`: the proposal was rejected or withdrawn, or has expired.
     pub const PROPOSAL_ENDED: u16 = 422;
-    /// `InstructionEnded` in the catalogue.
+    /// The error code of `InstructionEnded`: the queued instruction has settled, expired or been cancelled.
     pub const INSTRUCTION_ENDED: u16 = 423;
-    /// `FileUnreadable` in the catalogue.
+    /// The error code of `FileUnreadable`: the trade file cannot be parsed.
     pub const FILE_UNREADABLE: u16 = 430;
-    /// `FileAmbiguous` in the catalogue.
+    /// The error code of `FileAmbiguous`: the trade file has more than one interpretation.
     pub const FILE_AMBIGUOUS: u16 = 431;
-    /// `TradeMismatch` in the catalogue.
+    /// The error code of `TradeMismatch`: the counterparty proposed different terms under the reference.
     pub const TRADE_MISMATCH: u16 = 432;
 }
 
@@ -193,7 +193,7 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     },
 ];
 
-/// A call that cannot succeed, whatever the party holds.
+/// Creates the catalogue entry for a request that is invalid regardless of the party's holdings.
 const fn mistake(code: u16, name: &'static str) -> CatalogueEntry {
     CatalogueEntry { grpc: Code::InvalidArgument, http: 422, ..refusal(code, name) }
 }

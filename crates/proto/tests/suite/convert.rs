@@ -1,4 +1,4 @@
-//! Values survive their conversion to the wire and back, and doubtful messages are refused.
+//! Tests that values round-trip through their wire form, and that invalid messages are refused.
 
 use borsh::BorshSerialize;
 use bytes::Bytes;

@@ -1,10 +1,10 @@
-//! Tests spans, off and on.
+//! Tests of spans with tracing disabled and enabled.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod traces_off;
 mod traces_on;
 
-/// One test, because a process cannot turn traces off again.
+/// Both cases share one test, because a process cannot disable tracing after enabling it.
 #[test]
 fn spans_cost_nothing_until_traces_are_on_and_then_join_the_callers_trace() {
     traces_off::spans_allocate_nothing_while_traces_are_off();

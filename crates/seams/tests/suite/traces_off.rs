@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue};
 use seams::traces::{Parent, Span, SpanKind, are_on};
 use tokio::time::Instant;
 
-/// Every call about spans that a transaction makes on its way through a cluster.
+/// Makes every tracing call that a transaction causes on its way through a cluster.
 fn transaction(incoming: &HeaderMap, outgoing: &mut HeaderMap, began: Instant) {
     let submission = Span::entry("submission", SpanKind::Server, &Parent::of_headers(incoming), began);
     submission.set("seriatim.node", || -> String { unreachable!("nobody is asked") });

@@ -45,7 +45,7 @@ pub(crate) fn spans_join_the_callers_trace_if_it_is_sampled() {
     seams::traces::turn_on();
     let began = Instant::now();
 
-    // if the caller's trace is not sampled, no span is recorded, and the next process learns that too
+    // If the caller's trace is not sampled, no span is recorded, and that decision is propagated to the next process.
     let submission = Span::entry("submission", SpanKind::Server, &caller_context("00"), began);
     let bundle = Span::child("bundle", SpanKind::Internal, &submission.parent());
     submission.past_until_now("admission", began);

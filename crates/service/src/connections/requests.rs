@@ -18,7 +18,7 @@ use tower::Service;
 use super::Caller;
 use super::table::RequestPermit;
 
-/// For HTTP, where a subscription is a response with server-sent events.
+/// HTTP middleware that tracks in-flight requests. A response with server-sent events counts as a subscription.
 pub(crate) async fn track_http(request: axum::extract::Request, next: Next) -> axum::response::Response {
     let Some(permit) = begin(&request) else { return next.run(request).await };
     let response = next.run(request).await;
@@ -31,7 +31,7 @@ pub(crate) async fn track_http(request: axum::extract::Request, next: Next) -> a
     }
 }
 
-/// For gRPC, where a subscription is a method whose name begins with `Watch`.
+/// gRPC middleware that tracks in-flight calls. A method whose name begins with `Watch` counts as a subscription.
 #[derive(Debug, Clone)]
 pub struct TrackCalls<S>(pub S);
 
@@ -72,7 +72,7 @@ fn admit(permit: RequestPermit, is_subscription: bool) -> Result<RequestPermit, 
     })
 }
 
-/// A request is in flight until its response body is dropped.
+/// A response body that counts its request as in flight until the body is dropped.
 struct TrackedBody<B> {
     body: B,
     _permit: RequestPermit,

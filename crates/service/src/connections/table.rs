@@ -12,11 +12,13 @@ use tokio::time::Instant;
 
 use crate::health::IncidentCounter;
 
-/// A server's limit of connections, divided by this, is the limit of one address, so that none can lock out the others.
+/// One IP address may use the server's connection limit divided by this value, so that it cannot lock out other
+/// clients.
 const ADDRESS_SHARE: usize = 2;
-/// Each limit, divided by this, is reserved for connections without subscriptions.
+/// One in this many connection slots, per server and per address, is reserved for connections without subscriptions.
 const RESERVED_SHARE: usize = 4;
-/// Subscriptions on one HTTP/2 connection, such as a proxy's. Its other streams remain available for calls.
+/// The maximum number of subscriptions on one HTTP/2 connection, such as a proxy's. The connection's other streams
+/// remain available for calls.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: u32 = 1_000;
 /// How long a new connection is safe from eviction: enough for a TLS handshake between continents.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
@@ -114,7 +116,7 @@ impl ConnectionTable {
     }
 }
 
-/// Counts one connection until dropped.
+/// Holds a connection's slot in the table until dropped.
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     pub(super) address: IpAddr,

@@ -1,4 +1,4 @@
-//! The conditions of a process's certificate chain.
+//! Health checks for the expiry of a process's certificate chain.
 
 use std::time::{Duration, SystemTime};
 
@@ -7,7 +7,8 @@ use super::HealthReport;
 /// How long before the expiry the warning is raised.
 const WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
 
-/// `expiry` is `None` without TLS. `authority` is the subject of a CA that expires before the process's own certificate.
+/// Adds the certificate expiry conditions to `report`. `expiry` is `None` without TLS. `authority` is the subject of a
+/// CA that expires before the process's own certificate.
 pub(super) fn check(report: &mut HealthReport, expiry: Option<SystemTime>, authority: Option<&str>, now: SystemTime) {
     let describe = |verb: &str, expiry: SystemTime| {
         let time = humantime::format_rfc3339_seconds(expiry);

@@ -19,11 +19,11 @@ use super::HealthReport;
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A disk counts as hung if one probe takes longer than this.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// One block, so that no file system stores the content in the inode.
+/// The size of the test write. It is one block, so that no file system stores the content in the inode.
 const PROBE_BYTES: usize = 4_096;
-/// With less free space, a single bundle or database commit may not fit.
+/// A disk with less free space than this counts as full, because a single bundle or database commit may not fit.
 const FULL_BYTES: u64 = 1 << 20;
-/// Space is low if less than this many bytes, and less than one `LOW_SHARE`th of the file system, are free.
+/// Free space counts as low if it is below both this number of bytes and the capacity divided by `LOW_SPACE_DIVISOR`.
 const LOW_BYTES: u64 = 1 << 30;
 const LOW_SHARE: u64 = 20;
 
@@ -35,7 +35,8 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// `None` if the file system reports no size, as some network file systems do.
+    /// Reads the free space and capacity of a directory's file system. Returns `None` if no size is reported, as on
+    /// some network file systems.
     fn read(directory: &Path) -> Option<Self> {
         let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
@@ -43,25 +44,26 @@ impl DiskSpace {
     }
 }
 
-/// The latest findings about a directory. Empty until a directory is watched.
+/// The latest results of the disk checks for a directory. Empty until a directory is watched.
 #[derive(Debug, Default)]
 pub(super) struct DiskProbe(Mutex<DiskFindings>);
 
 #[derive(Debug, Default)]
 struct DiskFindings {
-    /// Of the file system with the least free space.
+    /// The free space and capacity of the probed file system that has the least free space.
     space: Option<DiskSpace>,
     full: Option<String>,
     low: Option<String>,
     unwritable: Option<String>,
-    /// The probe in flight.
+    /// The directory and start time of the probe in flight.
     running: Option<(PathBuf, Instant)>,
 }
 
 impl DiskProbe {
-    /// Probes until the last reference is dropped.
+    /// Starts a thread that probes `directory` periodically until the last reference to this probe is dropped.
     pub(super) fn watch(self: &Arc<Self>, directory: &Path, subdirectories: &'static [&str]) -> io::Result<()> {
-        // a process that starts on a full disk must not be ready until the first probe finishes
+        // Check the free space now, so that a process on a full disk does not appear ready before the first probe
+        // finishes.
         let space = DiskSpace::read(directory);
         self.findings().record(directory, space, Ok(()));
         let (probe, directory) = (Arc::downgrade(self), directory.to_owned());
@@ -129,7 +131,8 @@ impl DiskFindings {
     }
 }
 
-/// Syncs only once per device. The file has no name, so a crash leaves nothing behind.
+/// Creates a test file in `directory`, and writes and syncs it once per device. The file is unnamed, so a crash leaves
+/// nothing behind.
 fn write_test_file(directory: &Path, synced_devices: &mut BTreeSet<u64>) -> io::Result<()> {
     let mut file = unnamed_file(directory)?;
     if synced_devices.insert(file.metadata()?.dev()) {

@@ -1,4 +1,4 @@
-//! The conditions that every role has.
+//! The health checks that are common to all process roles.
 
 use std::io;
 use std::path::Path;
@@ -20,14 +20,14 @@ pub struct ProcessHealth {
 }
 
 impl ProcessHealth {
-    /// `identity` secures the process's connections.
+    /// Creates the health checks for a process. `identity` is its TLS identity, if it has one.
     #[must_use]
     pub fn new(identity: Option<Identity>) -> Self {
         Self { identity, disk: Arc::default() }
     }
 
-    /// Starts checking that a directory can be written, and those of the named subdirectories that exist, which may be on
-    /// other volumes. Call it at most once.
+    /// Starts checking that `directory` is writable. Also checks each of `subdirectories` that exists, because they may
+    /// be on other volumes. Call this at most once.
     ///
     /// # Errors
     /// If no thread can be started.

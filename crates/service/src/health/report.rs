@@ -26,7 +26,7 @@ impl Severity {
 pub struct Condition<'a> {
     /// A stable identifier in snake case, used as a metric label.
     pub name: &'static str,
-    /// Its effect on readiness.
+    /// The condition's effect on readiness.
     pub severity: Severity,
     /// The cause and the remedy. It is served without authentication, so it must not contain ledger data.
     pub message: &'a str,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::access::{peer_of, permit_admin};
 use crate::telemetry;
 
-/// Far more than any list of directives that people write.
+/// The size limit of a request body, in bytes. It far exceeds any realistic list of log directives.
 const BODY_BYTES_MAX: usize = 4_096;
 
 /// The route with which operators read and change the log level.
@@ -23,7 +23,8 @@ pub fn log_level_router<S: Clone + Send + Sync + 'static>() -> Router<S> {
 
 async fn log_level(request: Request) -> Result<Json<Value>, HttpFailure> {
     permit_admin(peer_of(request.extensions()))?;
-    // a proxy that publishes the HTTP port of a cluster without certificates must not publish this as well
+    // Refuse proxied requests, so that a proxy in front of a cluster without TLS certificates does not expose this
+    // route.
     if ["forwarded", "x-forwarded-for"].iter().any(|name| request.headers().contains_key(*name)) {
         return Err(Problem::new(ProblemKind::Forbidden, "the log level cannot be accessed through a proxy").into());
     }

@@ -29,8 +29,8 @@ use crate::connections::{ConnectionTable, Connections, connections_max, raise_op
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the headers of a connection's first request may take.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may wait for its next request. Load balancers keep idle connections for up to ten minutes. If the
-/// node closed one earlier, it could do so just when the next request arrives, and the balancer would answer 502.
+/// How long an idle connection stays open. Load balancers keep idle connections for up to ten minutes. If the node
+/// closed a connection sooner, the close could race with the next request, and the balancer would return 502.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(11 * 60);
 
 /// The HTTP server of a process that serves nothing else.
@@ -54,7 +54,7 @@ impl HttpServer {
         Ok(Self { address, servers })
     }
 
-    /// The address that it serves at.
+    /// Returns the address on which the server listens.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -68,7 +68,7 @@ impl HttpServer {
     }
 }
 
-/// Binds the address of the setting `flag`.
+/// Binds a TCP listener to `address`. The error message names `flag` as the setting to change.
 ///
 /// # Errors
 /// If the address cannot be bound; the message says what to do.
@@ -85,7 +85,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Runs a server that ends after [`Self::stopped`].
+    /// Spawns a server task. The task must return after [`Self::stop_requested`] resolves.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(
         &mut self,
         connections: Connections,
@@ -106,7 +106,7 @@ impl Servers {
         self.spawn(connections, |connections| serve(connections, router, stopped));
     }
 
-    /// Resolves when the servers are to stop.
+    /// Returns a future that resolves when shutdown is requested.
     pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
         let mut stop = self.stop.subscribe();
         async move { drop(stop.wait_for(|stop| *stop).await) }
@@ -124,14 +124,15 @@ impl Servers {
             if timeout_at(deadline, &mut task).await.is_err() {
                 tracing::warn!("unfinished calls were aborted");
                 task.abort();
-                // each connection has its own task, which would keep the databases open
+                // Close the connections too, because their separate tasks would keep the databases open.
                 connections.close_all();
             }
         }
     }
 }
 
-/// By default, nginx holds back a streamed response until a buffer is full, which delays events indefinitely.
+/// Disables proxy buffering for streamed responses. By default, nginx waits until a buffer is full, which delays events
+/// indefinitely.
 async fn disable_proxy_buffering(mut response: Response) -> Response {
     if response.body().size_hint().exact().is_none() {
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

@@ -17,7 +17,8 @@ use tower::Service;
 
 use super::writer::{Labels, MetricsWriter};
 
-/// Stands for health, reflection and unknown methods, so that no caller can create label values.
+/// The path under which health, reflection and unknown methods are counted, so that callers cannot create new label
+/// values.
 const OTHER: &str = "/other/other";
 /// The number of gRPC status codes.
 const CODES: usize = 17;
@@ -32,7 +33,7 @@ struct MethodMetrics {
     durations: Durations,
 }
 
-/// Wraps a gRPC server's services.
+/// Middleware that counts and times the calls to a gRPC server.
 #[derive(Debug, Clone)]
 pub struct CountCalls<S>(pub S);
 

@@ -1,4 +1,4 @@
-//! The metrics of health conditions, and of the resources behind the shared ones.
+//! Metrics for health conditions, disk space, dropped log lines and connection limits.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ impl Metrics for HealthMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         writer.gauge("health_ready", "1 if the readiness probe passes", u64::from(self.report.is_ready()))?;
         let series = |(name, severity, is_active): (&str, Severity, bool)| {
-            // not `severity`, which alert rules set
+            // The label is called `effect`, because alert rules set their own `severity` label.
             (vec![("condition", name.to_owned()), ("effect", severity.name().to_owned())], u64::from(is_active))
         };
         let conditions: Vec<_> = self.report.checked().map(series).collect();

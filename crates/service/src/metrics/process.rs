@@ -8,14 +8,14 @@ use tls::Identity;
 use super::{Metrics, MetricsWriter, count};
 use crate::telemetry::{SpanMetrics, span_metrics};
 
-/// The values of one request for a process's metrics.
+/// A snapshot of the metrics common to all processes, taken for one scrape.
 #[derive(Debug)]
 pub(super) struct ProcessMetrics {
     role: &'static str,
     spans: SpanMetrics,
     /// When the certificate expires, in Unix time; zero if connections are not secured.
     certificate_expiry: Duration,
-    /// How many changed certificate files came into use, and how many were invalid.
+    /// The numbers of successful and of failed certificate reloads.
     certificate_reloads: (u64, u64),
 }
 

@@ -29,7 +29,8 @@ struct BackgroundThread {
     runnable: Duration,
 }
 
-/// RocksDB's threads run none of our code, so the kernel's statistics stand in. They live as long as the process.
+/// Reads the CPU and wait times of RocksDB's background threads from the kernel, because those threads run no
+/// instrumented code. The threads last as long as the process.
 fn rocksdb_threads() -> Vec<BackgroundThread> {
     let read = |thread: fs::DirEntry| {
         let file = |name| fs::read_to_string(thread.path().join(name)).ok();

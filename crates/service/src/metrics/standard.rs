@@ -8,14 +8,14 @@ use rustix::time::ClockId;
 
 use super::{Metrics, MetricsWriter, count};
 
-/// The place of the start time in `/proc/self/stat`, counted from the field after the program's name.
+/// The index of the start time in `/proc/self/stat`, counted from the field after the command name.
 const START_FIELD: usize = 19;
 
 /// The kernel's metrics for this process.
 #[derive(Debug, Default)]
 pub(super) struct StandardMetrics {
     processor_time: Duration,
-    /// In Unix time.
+    /// The process's start time, in Unix time.
     started: Duration,
     resident_bytes: u64,
     virtual_bytes: u64,
@@ -24,7 +24,7 @@ pub(super) struct StandardMetrics {
 }
 
 impl StandardMetrics {
-    /// All zero where the kernel does not report them.
+    /// Reads the metrics from the kernel. All values are zero if they are unavailable.
     pub(super) fn read() -> Self {
         Self::try_read().unwrap_or_default()
     }
@@ -49,7 +49,7 @@ impl StandardMetrics {
 fn started() -> Option<Duration> {
     let system = fs::read_to_string("/proc/stat").ok()?;
     let boot = system.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
-    // the program's name comes first and may contain anything, but no field after it has a parenthesis
+    // The command name may contain any character, but no later field contains a parenthesis.
     let process = fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = process.rsplit_once(')')?;
     let ticks: u64 = fields.split_whitespace().nth(START_FIELD)?.parse().ok()?;

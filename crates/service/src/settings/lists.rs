@@ -10,7 +10,7 @@ use toml::Value;
 
 use super::unquoted;
 
-/// Node addresses by node number.
+/// Node addresses by node id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "String")]
 pub struct MemberList(BTreeMap<u64, Address>);
@@ -39,7 +39,7 @@ impl MemberList {
         self.0.get(&node)
     }
 
-    /// The nodes and their addresses, by ascending number.
+    /// Iterates over the nodes and their addresses in ascending order of node id.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Address)> {
         self.0.iter().map(|(node, address)| (*node, address))
     }
@@ -71,7 +71,7 @@ impl AddressList {
     }
 }
 
-/// The items of a list, which commas or line ends separate, without what is around them. Empty ones are left out.
+/// Splits a list at commas and newlines. Trims white space and quotes from each item, and skips empty items.
 pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
     unquoted(text).split([',', '\n']).map(unquoted).filter(|item| !item.is_empty())
 }

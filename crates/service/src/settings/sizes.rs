@@ -13,10 +13,10 @@ pub fn byte_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
         .ok_or_else(|| format!("{text:?} is not a size: specify a number of bytes, or add a unit as in 512MiB or 2GB"))
 }
 
-/// As [`byte_count`], for a number or a string in a configuration file.
+/// Deserialises a size from a configuration file, where it may be a number or a string with a unit.
 ///
 /// # Errors
-/// As [`byte_count`].
+/// If the value is not a size, or does not fit in `T`.
 pub fn byte_count_in_file<'de, D: Deserializer<'de>, T: TryFrom<u64>>(input: D) -> Result<Option<T>, D::Error> {
     let value = toml::Value::deserialize(input)?;
     byte_count(&value.to_string()).map(Some).map_err(de::Error::custom)

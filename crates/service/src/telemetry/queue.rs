@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::health::IncidentCounter;
 
-/// Each write to a reference of the queue is one log line, which is queued or dropped as a whole.
+/// A bounded queue of log lines. Each `write` call is one line, which is queued or dropped as a whole.
 #[derive(Debug)]
 pub(super) struct LogQueue {
     bytes_max: usize,
@@ -19,7 +19,7 @@ pub(super) struct LogQueue {
 #[derive(Debug)]
 struct PendingLines {
     lines: VecDeque<Vec<u8>>,
-    /// Includes the line that is being written.
+    /// The total size of the pending lines, including the line that is being written.
     bytes: usize,
 }
 
@@ -29,7 +29,8 @@ impl LogQueue {
         Self { bytes_max, pending, changed: Condvar::new(), dropped: IncidentCounter::new() }
     }
 
-    /// Drops the oldest lines if the queue is full, because the newest ones explain why a process exits.
+    /// Queues a log line. If the queue is full, drops the oldest lines, because the newest lines explain why a process
+    /// exits.
     pub(super) fn push(&self, line: Vec<u8>) {
         let mut pending = self.pending();
         pending.bytes += line.len();

@@ -1,9 +1,10 @@
 //! Exports spans by OTLP over gRPC if the environment names an endpoint, without ever delaying the node.
 //!
-//! A span that ends is put into a queue, and a separate thread sends the queue in batches. A full queue drops the span.
-//! OpenTelemetry's own environment variables set everything (docs/operating/observability.md). TLS connections are made by crate `tls`
-//! instead of the exporter, whose TLS feature would change every other gRPC connection in the program. Deliberately absent: other
-//! protocols, and metrics or logs by OTLP, which are exported in other ways.
+//! Finished spans are queued, and a separate thread sends them in batches. Spans are dropped if the queue is full. The
+//! standard OpenTelemetry environment variables configure the export (docs/operating/observability.md). The `tls` crate
+//! makes the TLS connections, because the exporter's TLS feature would affect every other gRPC connection in the
+//! binary. Other protocols are deliberately unsupported, as are OTLP metrics and logs, which are exported in other
+//! ways.
 
 use std::env;
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ use tonic::transport::Endpoint;
 
 /// How long a stopping process may take to send the remaining spans.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The default size of the queue, including the spans being sent: OpenTelemetry's own.
+/// The default capacity of the span queue, including the spans being sent. It equals OpenTelemetry's default.
 const QUEUED_MAX_DEFAULT: usize = 2_048;
 /// The environment variable for the size of the queue.
 const QUEUED_MAX_VARIABLE: &str = "OTEL_BSP_MAX_QUEUE_SIZE";
@@ -129,7 +130,8 @@ pub fn init_traces(role: &str) {
     }
 }
 
-/// An address without a scheme is valid for gRPC. It then means a secured connection, unless the environment says otherwise.
+/// Adds a scheme to an endpoint that has none. The scheme is `https` unless the environment requests an insecure
+/// connection.
 fn with_scheme(endpoint: String) -> String {
     if endpoint.contains("://") {
         return endpoint;
@@ -171,8 +173,8 @@ fn resource(role: &str) -> Resource {
     resource.build()
 }
 
-/// Sends the remaining spans, for at most `SHUTDOWN_TIMEOUT`. Blocks while the runtime does the work, so call it on a separate
-/// thread before the runtime ends.
+/// Sends the remaining spans, waiting at most `SHUTDOWN_TIMEOUT`. Blocks while the runtime does the work, so call this
+/// on a separate thread before the runtime shuts down.
 pub fn shut_down_traces() {
     if let Some(SpanExport { provider, .. }) = EXPORT.get()
         && let Err(fault) = provider.shutdown_with_timeout(SHUTDOWN_TIMEOUT)
@@ -181,8 +183,8 @@ pub fn shut_down_traces() {
     }
 }
 
-/// Wraps OpenTelemetry's queue to count dropped spans. The queue does not report what it drops, so it never gets more than it can
-/// hold.
+/// Wraps OpenTelemetry's queue to count dropped spans. That queue does not report drops, so this wrapper enforces the
+/// capacity itself.
 #[derive(Debug)]
 struct BoundedProcessor {
     queue: BatchSpanProcessor,
@@ -237,7 +239,7 @@ impl SpanProcessor for BoundedProcessor {
     }
 }
 
-/// Wraps the exporter, to free their places in the queue when spans are sent or lost.
+/// Wraps the exporter to count sent and failed spans, and to release their queue capacity.
 #[derive(Debug)]
 struct CountingExporter {
     exporter: opentelemetry_otlp::SpanExporter,

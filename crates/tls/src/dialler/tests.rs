@@ -1,4 +1,4 @@
-//! Real sockets, and lookups that finish when the test supplies their results.
+//! Dialler tests that use real sockets and mock DNS lookups, which finish when the test supplies a result.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::future::pending;
@@ -158,7 +158,7 @@ async fn a_connection_made_while_lookups_fail_is_outdated_once_the_name_returns_
     let address = format!("http://returns.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
     assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
-    // the first answer is for a lookup that the connection may have started
+    // The first result is for a lookup that the connection may have started.
     test.answer(&[]);
     test.answer(&[NEW]);
     let outdated = async {

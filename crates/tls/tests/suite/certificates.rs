@@ -302,7 +302,8 @@ fn an_authority_is_never_replaced_and_its_keys_are_private() {
     Identity::serving(issued.files, Role::Prover).unwrap();
 }
 
-/// How orchestrators mount secrets: each file is a symlink through one directory symlink, which is replaced atomically.
+/// Emulates a secret that an orchestrator has mounted. Each file is a symlink through one directory symlink, which is
+/// replaced atomically.
 struct MountedSecret {
     directory: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! The lies about the scene that checker and prover have to catch.
+//! Forged versions of the sample history, which the checker and the prover must detect.
 
 use checker::Invariant::{
     Admission, Commitment, Completeness, Composition, Conservation, Constraint, Group, Observation, Order, Outcome,
@@ -17,8 +17,8 @@ use super::{Scene, SceneDraft, output, sign, terms};
 use crate::liar;
 use crate::support::key;
 
-/// A lie: the false chunks, the property that they violate, the transactions that the finding has to name, and whether the
-/// solver has to find it, too.
+/// A test case that falsifies the sample history. It specifies the forged chunks, the invariant that they violate, the
+/// transactions that the finding must name, and whether the solver must also detect the violation.
 pub struct Lie {
     pub name: &'static str,
     pub tell: fn(&Scene) -> Vec<Chunk>,
@@ -27,7 +27,7 @@ pub struct Lie {
     pub seen_by_solver: bool,
 }
 
-/// Every lie that checker and prover have to catch.
+/// Returns every forgery that the checker and the prover must detect.
 pub fn lies() -> Vec<Lie> {
     [
         about_races(),
@@ -55,7 +55,7 @@ fn lie(
     Lie { name, tell, invariant, names, seen_by_solver }
 }
 
-/// False outcomes of races and chains.
+/// Forgeries of the outcomes of conflicting or dependent transactions.
 fn about_races() -> Vec<Lie> {
     vec![
         lie("two outcomes swapped", Outcome, &["winner", "loser"], true, |scene| {
@@ -105,12 +105,12 @@ fn about_races() -> Vec<Lie> {
     ]
 }
 
-/// False times and false reads.
+/// Forgeries of a transaction's timing, or of the output states that it read.
 fn about_observations() -> Vec<Lie> {
     vec![
         lie("order against real time", RealTime, &["chained", "loser"], true, |scene| {
             scene.chunk_with("chained", |chunk, entry| {
-                // answered before the transaction ahead of it in the order was invoked
+                // Claim that this transaction responded before its predecessor in the log was invoked.
                 let place = chunk.entries[entry - 1].sequence;
                 chunk.entries[entry - 1].invoked = place;
                 chunk.entries[entry].responded = Some(Sequence::new(place.get() - 1));
@@ -128,7 +128,7 @@ fn about_observations() -> Vec<Lie> {
     ]
 }
 
-/// Transactions that break a rule, and are claimed to have committed.
+/// Forgeries that report a transaction as committed although it breaks a ledger rule.
 fn about_rules() -> Vec<Lie> {
     vec![
         lie("value created", Conservation, &["last*"], true, |scene| {
@@ -180,7 +180,7 @@ fn about_rules() -> Vec<Lie> {
     ]
 }
 
-/// Transactions in the order that a signer has not signed. Heads and outcomes are the true ones.
+/// Forgeries in which a logged transaction has an invalid signature. Heads and outcomes are unchanged.
 fn about_signatures() -> Vec<Lie> {
     vec![
         lie("a payment signed by another key than the owner's", Admission, &["winner"], false, |scene| {
@@ -210,7 +210,7 @@ fn about_signatures() -> Vec<Lie> {
     ]
 }
 
-/// The true history, except for the first signature of one transaction.
+/// Returns the genuine history with the first signature of the transaction `name` replaced.
 fn resigned(scene: &Scene, name: &str, signature: impl FnOnce(&Transaction) -> Signature) -> Vec<Chunk> {
     scene.chunk_with(name, |chunk, entry| {
         let mut transaction = scene.names[name].clone();
@@ -219,7 +219,7 @@ fn resigned(scene: &Scene, name: &str, signature: impl FnOnce(&Transaction) -> S
     })
 }
 
-/// Transactions that are missing from the order, or do not belong in it.
+/// Forgeries that omit, repeat or reorder transactions, or add transactions that do not belong in the log.
 fn about_order() -> Vec<Lie> {
     vec![
         lie("a missing transaction", Commitment, &[], false, |scene| {
@@ -240,7 +240,7 @@ fn about_order() -> Vec<Lie> {
                 let repeated: Line = claims.lines[line].clone();
                 claims.lines.push(repeated);
             });
-            // the output is live since the first time, so that only the repetition itself reveals the lie
+            // Mark the output as unspent since the first occurrence, so that only the repetition reveals the forgery.
             let (first, output) = (Sequence::new(u64::try_from(place).unwrap()), scene.output("grant", 0));
             let last = chunks.last_mut().unwrap();
             let touched = last.touched.iter_mut().find(|touched| touched.id == output).unwrap();
@@ -275,7 +275,7 @@ fn about_order() -> Vec<Lie> {
     ]
 }
 
-/// Chunks that do not fit each other, or the heads.
+/// Forgeries in which chunks are inconsistent with each other or with the heads.
 fn about_chunks() -> Vec<Lie> {
     vec![
         lie("chunks reordered", Composition, &[], false, |scene| {
@@ -327,7 +327,7 @@ fn about_chunks() -> Vec<Lie> {
     ]
 }
 
-/// False states of outputs before or after a chunk.
+/// Forgeries of the states of outputs before or after a chunk.
 fn about_states() -> Vec<Lie> {
     vec![
         lie("an output told live before its creation", PreState, &["winner", "chained"], true, |scene| {
@@ -378,7 +378,7 @@ fn about_states() -> Vec<Lie> {
     ]
 }
 
-/// Atomic groups that are split, or rejected for a false reason.
+/// Forgeries in which an atomic group is split, or is rejected for a false reason.
 fn about_groups() -> Vec<Lie> {
     vec![
         lie("half a group", Group, &["whole two"], true, |scene| {
@@ -407,7 +407,7 @@ fn about_groups() -> Vec<Lie> {
     ]
 }
 
-/// Evidence that belongs to another ledger.
+/// Forgeries that present evidence from another ledger.
 fn about_the_ledger() -> Vec<Lie> {
     vec![lie("evidence of another ledger", Composition, &[], true, |scene| {
         let mut chunks = scene.honest();
