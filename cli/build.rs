@@ -1,16 +1,16 @@
-//! Tells a program its commit and where it finds libz3, and adds the settings of its memory allocator.
+//! Embeds the commit hash and the libz3 search path in the binary, and links the memory allocator's settings.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
-/// The directory of libz3 in a package, relative to the program.
+/// The directory of libz3 in a release package, relative to the binary.
 const PACKAGED: &str = "$ORIGIN/../lib/seriatim";
-/// Linked as an object, not as a library. From a library, the linker would not take this definition, because nothing refers to
-/// it, and the allocator's own would apply.
+/// The C file with the allocator's settings. It is linked as an object file: from a library, the linker would skip the
+/// unreferenced definition, and the allocator's default would apply.
 const ALLOCATOR: &str = "cli/src/malloc_conf.c";
 
-/// Names the commit where the sources are no checkout, as in a container.
+/// The environment variable that supplies the commit hash when the sources are not a git checkout, as in a container.
 const COMMIT: &str = "SERIATIM_COMMIT";
 
 /// The workspace's root. The test harness shares this script, and its package is at another depth.
@@ -19,7 +19,7 @@ fn workspace() -> &'static Path {
     package.ancestors().find(|directory| directory.join("Cargo.lock").exists()).unwrap_or(package)
 }
 
-/// The output of git, if the workspace is a checkout of its own.
+/// Runs git and returns its output. Returns `None` if git fails or the workspace is not the root of a checkout.
 fn git(arguments: &[&str]) -> Option<String> {
     let root = Some(workspace()).filter(|root| root.join(".git").exists())?;
     let output = Command::new("git").args(arguments).current_dir(root).output().ok()?;
@@ -31,7 +31,7 @@ fn commit() -> Option<String> {
     if let Some(named) = env::var(COMMIT).ok().filter(|named| !named.is_empty()) {
         return Some(named);
     }
-    // the first changes with the branch, the second with every commit
+    // `HEAD` changes with the branch, and `logs/HEAD` with every commit.
     for name in ["HEAD", "logs/HEAD"] {
         let file = git(&["rev-parse", "--path-format=absolute", "--git-path", name])?;
         if Path::new(&file).exists() {

@@ -1,4 +1,4 @@
-//! Removes from the command line what scripts leave in it: the line ends of another system, a byte order mark, empty items of lists.
+//! Normalises command line arguments from scripts by removing carriage returns, byte order marks and empty list items.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -10,7 +10,7 @@ use proto::problem::{MESSAGE_BYTES_MAX, abridged};
 use crate::cli::{Cli, command_tree, help, shortcuts};
 use crate::environment::tidy_list;
 
-/// Parses the program's arguments, once they are tidied. Exits if they are invalid.
+/// Normalises and parses the command line arguments. Exits if they are invalid.
 #[must_use]
 pub fn parse_arguments<T: Parser>() -> T {
     T::try_parse_from(tidy_arguments(T::command)).unwrap_or_else(|error| exit_with(&error))
@@ -46,7 +46,8 @@ fn exit_with(error: &clap::Error) -> ! {
 fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {
     let mut position = Position { commands: vec![program], option: None };
     let mut tidy = |argument: OsString| match argument.to_str() {
-        // a file of this very name may have been made by an earlier start
+        // Leave the name of an existing file unchanged, because an earlier run may have created a file with exactly
+        // this name.
         Some(text) if Path::new(text).exists() && !text.contains(',') => {
             position.tidy(text);
             argument
@@ -57,9 +58,9 @@ fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {
     given.into_iter().map(&mut tidy).collect()
 }
 
-/// A place in a command line.
+/// Tracks the current subcommand and option while the command line is scanned.
 struct Position<'a> {
-    /// The program and the subcommands so far.
+    /// The root command, followed by the subcommands seen so far.
     commands: Vec<&'a Command>,
     /// The option whose value comes next.
     option: Option<&'a Arg>,

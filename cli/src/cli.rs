@@ -54,7 +54,7 @@ pub use signals::{end_by_signals, until_stopped};
 #[command(name = "seriatim", version = crate::version::version(), propagate_version = true)]
 pub struct Cli {
     /// Print output as JSON
-    // every command has this option as well; the global one only passes it on
+    // Every subcommand defines its own `--json`. This global option only forwards the value.
     #[arg(long, global = true, hide = true)]
     json: bool,
     #[command(subcommand)]
@@ -120,7 +120,8 @@ enum CliCommand {
 }
 
 impl Cli {
-    /// Makes a prover or a backup yield the CPU to nodes on the same machine. Threads inherit this, so call it before any starts.
+    /// Lowers the CPU priority of a prover or backup process, so that nodes on the same machine run first. Threads
+    /// inherit the priority, so call this before starting any thread.
     pub(crate) fn set_priority(&self) {
         priority::enable();
         if matches!(self.command, CliCommand::Prover(_)) {
@@ -137,7 +138,8 @@ impl Cli {
             return tokio::runtime::Builder::new_current_thread();
         }
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        // One core is left to the threads that apply, check and write. On two cores, this also ends wake-ups between workers.
+        // Leave one core for the threads that apply, validate and write. On two cores, this also avoids wake-ups
+        // between workers.
         let settles = matches!(
             self.command,
             CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Desk(_) | CliCommand::Bench(_)
@@ -148,7 +150,7 @@ impl Cli {
         runtime
     }
 
-    /// Whether the command cleans up before a signal ends it.
+    /// Whether the command handles termination signals itself, in order to clean up before exiting.
     const fn handles_signals(&self) -> bool {
         matches!(
             &self.command,
@@ -165,9 +167,6 @@ impl Cli {
     }
 
     /// Runs the command.
-    ///
-    /// # Errors
-    /// If the command fails; the message says what to do.
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         if !self.handles_signals() {
             end_by_signals();

@@ -1,8 +1,8 @@
-//! The task that keeps a claim or a pin alive.
+//! The background task that renews a writer's claim or a reader's pin.
 
 use tokio::task::JoinHandle;
 
-/// A task that ends when this is dropped.
+/// A handle that aborts the renewal task when dropped.
 #[derive(Debug)]
 pub(crate) struct Renewal(JoinHandle<()>);
 

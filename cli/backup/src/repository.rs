@@ -1,4 +1,5 @@
-//! A repository: sealed objects by name. docs/runbooks/backup-and-restore.md describes the layout.
+//! A backup repository, which stores checksummed or encrypted objects by name. docs/runbooks/backup-and-restore.md
+//! describes the layout.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,18 +17,18 @@ use crate::{RepositoryFault, StorageSettings, store};
 
 pub(crate) const DESCRIPTION: &str = "repository.json";
 const FORMAT: &str = "seriatim-repository 1";
-/// Objects that are deleted after one check that this process is still the writer.
+/// The maximum number of objects to delete before checking again that this process is still the writer.
 const DELETIONS_MAX: usize = 256;
 
-/// A claim's number, and a random one that decides between writers which start together.
+/// A writer claim's sequence number, and a random number that breaks ties between writers that start together.
 pub(crate) type ClaimName = (u64, u64);
 
-/// The one object that is not sealed.
+/// The content of `repository.json`, the only object that is neither checksummed nor encrypted.
 #[derive(Serialize, Deserialize)]
 struct RepositoryDescription {
     format: String,
     encrypted: bool,
-    /// An empty sealed object in hexadecimal, which tells a wrong key from damage.
+    /// An empty protected object in hexadecimal, used to distinguish a wrong key from corruption.
     key_check: String,
 }
 
@@ -36,11 +37,11 @@ struct RepositoryDescription {
 pub struct Repository {
     pub(crate) objects: Arc<dyn Objects>,
     pub(crate) seal: Seal,
-    /// The folder, unless it is object storage.
+    /// The directory of a local repository, or `None` for object storage.
     pub(crate) folder: Option<PathBuf>,
     /// How long a request is retried.
     pub(crate) retry_timeout: Duration,
-    /// If this is the writer's handle, the claim that every change depends on.
+    /// The claim that is verified before every write or deletion. Only the writer's handle has a claim.
     pub(crate) claim: Option<ClaimName>,
 }
 
@@ -75,7 +76,7 @@ impl Repository {
         self.folder.as_deref()
     }
 
-    /// Whether a location can be a repository, as opposed to a plain backup or nothing.
+    /// Whether `location` may hold a repository: it is in object storage, or it contains `repository.json`.
     #[must_use]
     pub fn may_be_at(location: &str) -> bool {
         store::is_remote(location) || Path::new(location).join(DESCRIPTION).exists()
@@ -84,7 +85,7 @@ impl Repository {
     /// Opens an existing repository with the storage settings in the environment.
     ///
     /// # Errors
-    /// If there is none, its storage fails, or the key is wrong.
+    /// If there is no repository at `location`, the storage fails, or the key is wrong.
     pub async fn open(location: &str, key_file: Option<&Path>) -> Result<Self, RepositoryFault> {
         Self::open_with(location, key_file, &StorageSettings::from_environment()).await
     }
@@ -92,7 +93,7 @@ impl Repository {
     /// Opens an existing repository.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// Fails in the same cases as [`Self::open`].
     pub async fn open_with(
         location: &str,
         key_file: Option<&Path>,
@@ -126,10 +127,10 @@ impl Repository {
         Err(RepositoryFault::WrongKey(why.to_owned()))
     }
 
-    /// Opens a repository, or makes one if the location is empty.
+    /// Opens a repository, or creates one if the location is empty.
     ///
     /// # Errors
-    /// As [`Self::open`], and if the location holds something else.
+    /// Fails in the same cases as [`Self::open`], and if the location holds unrelated files.
     pub async fn open_or_create(location: &str, key_file: Option<&Path>) -> Result<Self, RepositoryFault> {
         match Self::open(location, key_file).await {
             Err(RepositoryFault::NoRepository(_)) => {}
@@ -142,7 +143,7 @@ impl Repository {
             created.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
         }
         let store = store::at(location, &StorageSettings::from_environment())?;
-        // expiry deletes what it does not know, so the place must be the repository's alone
+        // Expiry deletes objects that it does not recognise, so the location must hold nothing but the repository.
         let listing =
             with_retries(CONTACT_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed()).await?;
         let mut names = listing.objects.iter().map(|object| &object.location).chain(&listing.common_prefixes);
@@ -151,14 +152,11 @@ impl Repository {
         }
         describe(&store, &seal).await?;
         tracing::warn!(location, "no repository found: created a new one");
-        // another process may have made it at the same time, with another key
+        // Another process may have created the repository at the same time, with a different key.
         Self::open(location, key_file).await
     }
 
     /// Opens or creates an unencrypted repository in the given storage, such as a simulated one.
-    ///
-    /// # Errors
-    /// If the storage fails.
     pub async fn in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
         if with_retries(CONTACT_TIMEOUT, || store.fetch(DESCRIPTION)).await?.is_none() {
             describe(&store, &Seal::Checksum).await?;
@@ -166,7 +164,8 @@ impl Repository {
         Ok(Self::new(Arc::new(store), Seal::Checksum))
     }
 
-    /// Whether a key, or the lack of one, opens the repository whose [report](Self::inspect) has this `key_check`.
+    /// Whether `key_file`, which is `None` for no encryption, matches the `key_check` from a repository's
+    /// [report](Self::inspect).
     ///
     /// # Errors
     /// If the key file cannot be read.
@@ -210,7 +209,7 @@ impl Repository {
         with_retries(self.retry_timeout, || self.objects.listing(folder)).await
     }
 
-    /// The objects of a folder whose names are two numbers, in ascending order.
+    /// Lists the objects in `directory` whose names consist of two numbers, and returns the pairs in ascending order.
     pub(crate) async fn numbered(&self, folder: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let mut found: Vec<_> = self.list(folder).await?.iter().filter_map(numbers::<2>).map(Into::into).collect();
         found.sort_unstable();
@@ -229,7 +228,7 @@ impl Repository {
     }
 }
 
-/// The numbers in an object's name, if it consists of `N` of them.
+/// Parses an object's file name as exactly `N` numbers separated by hyphens.
 pub(crate) fn numbers<const N: usize>(object: &ObjectMeta) -> Option<[u64; N]> {
     let numbers = object.location.filename()?.split('-').map(|number| number.parse().ok());
     numbers.collect::<Option<Vec<u64>>>()?.try_into().ok()

@@ -6,11 +6,12 @@
 use crate::{Repository, RepositoryFault};
 
 pub(crate) const RESERVE: &str = "reserve";
-/// The size of the largest other object, so that the same request timeouts suffice.
+/// The maximum size of the reserve object. It equals the size of the largest other object, so the same request timeouts
+/// suffice.
 const RESERVE_BYTES_MAX: u64 = 8 << 20;
 
 impl Repository {
-    /// Reserves about as much space as a snapshot of this size takes, up to the limit.
+    /// Reserves about `snapshot_bytes` of storage, up to `RESERVE_BYTES_MAX`.
     pub(crate) async fn reserve_space(&self, snapshot_bytes: u64) -> Result<(), RepositoryFault> {
         let bytes = snapshot_bytes.min(RESERVE_BYTES_MAX);
         if self.list(RESERVE).await?.iter().any(|object| object.size >= bytes / 2) {

@@ -1,12 +1,14 @@
-//! Deletes what no moment within `--keep` needs, in two steps.
+//! Deletes backup data that is not needed to restore any point in time within `--keep`. Deletion takes two steps.
 //!
 //! A snapshot first *expires*: its manifest moves to `expired/`, and it can still be read. After a grace period the manifest is
 //! deleted, and with it the chunks and the log that nothing else needs. Neither step touches what a reader has pinned.
 //!
-//! No single clock is trusted. Something is old only if this machine and the ledger both say so. They may be one machine, so
-//! the longest pause between snapshots does not count either, if it is unusual.
+//! No single clock is trusted: data counts as old only if both the local clock and the ledger's clock agree. Both
+//! clocks may be on one machine, so the longest pause between snapshots is also excluded from the age if that pause is
+//! unusually long.
 //!
-//! Full storage gets neither the grace period nor that allowance, because it accepts no backup until something is deleted.
+//! When the storage is full, there is no grace period and no pause is excluded, because no backup can be stored until
+//! data is deleted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,14 +20,14 @@ use crate::snapshots::{CHUNKS, SnapshotName, chunk_names};
 use crate::{BackupPlan, LogRetention, Repository, RepositoryFault};
 
 pub(crate) const EXPIRED: &str = "expired";
-/// Longer than a restore takes.
+/// The maximum grace period of an expired snapshot, chosen to be longer than a restore takes.
 const GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// A shorter `--keep` is for trying things out, and has no grace period.
+/// The minimum `--keep` that gets a grace period. Shorter values are meant for experiments.
 const GRACE_FROM_KEEP: Duration = Duration::from_secs(60);
-/// Clocks that differ by more are wrong.
+/// The maximum plausible difference between the local clock and the ledger's clock.
 const SKEW_MAX_MS: u64 = 3_600_000;
 
-/// What two clocks show at one moment, in milliseconds of Unix time.
+/// Simultaneous readings of the local clock and the ledger's clock, in milliseconds of Unix time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockReadings {
     pub(crate) local_ms: u64,
@@ -58,17 +60,19 @@ pub(crate) enum Space {
     Full,
 }
 
-/// The time that has passed for certain.
+/// Computes ages conservatively, by excluding one unusually long pause between snapshots that may be a clock jump.
 #[derive(Debug)]
 struct Timeline {
     now_ms: u64,
-    /// When the longest pause between snapshots ended, and its length if it does not count.
+    /// The end time of the longest pause between snapshots. `pause_ms` is the length of that pause if it is excluded
+    /// from ages, and 0 otherwise.
     pause_end_ms: u64,
     pause_ms: u64,
 }
 
 impl Timeline {
-    /// A pause is usual up to twice the planned interval, and up to the second longest: cron has a schedule of its own.
+    /// Excludes the longest pause if it exceeds both twice `interval` and the second longest pause. The second
+    /// condition allows for backups that cron runs on a different schedule.
     fn new(now_ms: u64, mut snapshots_ms: Vec<u64>, interval: Duration) -> Self {
         // the clocks may have jumped during the newest snapshot
         snapshots_ms.push(now_ms);
@@ -87,7 +91,8 @@ impl Timeline {
     }
 }
 
-/// When a snapshot was taken: no earlier than its last batch, whatever its name says. A name in the future says nothing.
+/// Returns when a snapshot was taken: the later of the time in its name and the time of its last batch. A time in the
+/// name that is in the future is ignored.
 fn time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: ClockReadings) -> u64 {
     let is_possible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(SKEW_MAX_MS);
     let last_batch_ms = manifest.map_or(0, |manifest| manifest.head().log_time.unix_millis());
@@ -95,7 +100,8 @@ fn time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: C
 }
 
 impl Repository {
-    /// Removes what no moment within the plan's retention needs. Returns the number of snapshots that expired.
+    /// Removes the data that is not needed to restore any time within the plan's retention period. Returns the number
+    /// of snapshots that expired.
     pub(crate) async fn expire(
         &self,
         plan: &BackupPlan,
@@ -118,10 +124,10 @@ impl Repository {
         }
         let times = snapshots.iter().filter(|_| space == Space::Available).map(|(_, time_ms, _)| *time_ms).collect();
         let timeline = Timeline::new(clocks.earlier_ms(), times, plan.snapshot_interval);
-        // the oldest moment begins with the last intact snapshot before it
+        // Restoring the oldest retained point in time needs the last intact snapshot before that time.
         let old = snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.before(keep)).count();
         let unneeded = snapshots[..old].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
-        // a snapshot may hold the only copy of batches that the archive lacks
+        // A snapshot may hold the only copy of batches that are missing from the archive.
         let unsearched = match (plan.keep_log, space) {
             (Some(_), Space::Available) => {
                 self.unsearched_snapshots(
@@ -167,8 +173,8 @@ impl Repository {
         Ok(expiring.len())
     }
 
-    /// Deletes the chunks that no manifest needs, and returns the batch before which no restore needs the log. No snapshot is being
-    /// written, because that is this task's own work.
+    /// Deletes the chunks that no manifest needs, and returns the batch before which no restore needs the log. No
+    /// snapshot can be in progress, because the same task writes snapshots.
     async fn sweep(&self) -> Result<Option<u64>, RepositoryFault> {
         let readable = self.readable_snapshots().await?;
         if !self.pinned().await?.is_subset(&readable) {
@@ -191,7 +197,7 @@ impl Repository {
         Ok(Some(oldest.batch))
     }
 
-    /// When a snapshot expired by the ledger's clock, and its manifest.
+    /// Returns the time at which a snapshot expired, by the ledger's clock, and the snapshot's manifest.
     async fn expired_manifest(&self, snapshot: &SnapshotName) -> Result<(u64, BackupManifest), RepositoryFault> {
         let name = snapshot.path_in(EXPIRED);
         let content = self.get(&name).await?;
@@ -199,13 +205,14 @@ impl Repository {
         Ok((u64::from_le_bytes(*since_ms), BackupManifest::read(manifest)?))
     }
 
-    /// The snapshots, with those that have expired and are not deleted yet. Both this and [`Self::readable_manifest`] look in
-    /// the order in which a manifest moves, so that neither misses one.
+    /// Lists all snapshots, including expired ones that are not deleted yet. Like [`Self::readable_manifest`], this
+    /// reads `snapshots/` before `expired/`, so that a manifest that moves concurrently is not missed.
     pub(crate) async fn readable_snapshots(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
         Ok(self.snapshots().await?.into_iter().chain(self.snapshots_in(EXPIRED).await?).collect())
     }
 
-    /// The manifest, expired or not, or `None` with a warning if it is damaged.
+    /// Reads a snapshot's manifest, even if the snapshot has expired. Logs a warning and returns `None` if the manifest
+    /// is corrupt.
     pub(crate) async fn readable_manifest(
         &self,
         snapshot: &SnapshotName,
@@ -233,7 +240,8 @@ mod tests {
 
     #[test]
     fn one_unusual_pause_does_not_count_as_age() {
-        // times of the snapshots, of which the last is now; an age; the time that is so long ago
+        // Columns: the snapshot times (the last is the current time), an age, and the expected cut-off time for that
+        // age.
         for (snapshots, age, expected) in [
             (vec![100, 110, 120, 130], 25, 105),
             (vec![100, 110, 120, 1_120], 25, 95),

@@ -1,4 +1,4 @@
-//! Keeps a repository current. The log is copied beside snapshots, because one of those can take hours.
+//! Keeps a repository up to date. The log is copied concurrently with snapshots, because a snapshot can take hours.
 
 mod maintenance;
 
@@ -23,15 +23,16 @@ use crate::source::{BackupNode, NodeReport};
 use crate::store::WRITER_RETRY_TIMEOUT;
 use crate::{BackupMetrics, LogRetention, PreviousRepository, Repository, RepositoryFault};
 
-/// How long the nodes are tried again if none can be used: enough for one to restart.
+/// How long to retry when no node is usable. This is long enough for a node to restart.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a node that runs may take to catch up or to regain its quorum: as long as the storage may be unavailable.
+/// How long a running node may take to catch up or to regain its quorum. The same limit applies to storage outages.
 const CATCH_UP_TIMEOUT: Duration = WRITER_RETRY_TIMEOUT;
 const CONTACT_PAUSE: Duration = Duration::from_millis(500);
-/// The first and the longest pause after a snapshot has failed.
+/// The initial and the maximum backoff after a failed snapshot.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
-/// A snapshot does not say which attestations it has, so a new log begins this many earlier than those of its last batch. A
-/// restore skips the ones that it has. If provers lagged by more, they attest the rest again.
+/// How many attestations a new log overlaps with its snapshot. A snapshot does not record which attestations it
+/// contains, so the log starts this far before the attestations of the snapshot's last batch. A restore skips
+/// duplicates. If provers lagged by more, they attest the remaining batches again.
 const ATTESTATIONS_BEFORE: u64 = 1_000;
 
 /// How often backups are taken, and how far back a restore can go.
@@ -39,20 +40,21 @@ const ATTESTATIONS_BEFORE: u64 = 1_000;
 pub struct BackupPlan {
     /// Time between two snapshots.
     pub snapshot_interval: Duration,
-    /// Time between two copies of new batches.
+    /// The interval at which new batches are copied to the repository.
     pub log_interval: Duration,
-    /// How far back a restore can go. Without it, nothing is deleted.
+    /// How far back a restore can go. If `None`, nothing is deleted.
     pub keep: Option<Duration>,
-    /// The log's own retention, which makes the repository the ledger's archive. Without it, the log expires with the snapshots.
+    /// A separate retention for the log, which makes the repository the ledger's archive. If `None`, the log expires
+    /// with the snapshots.
     pub keep_log: Option<LogRetention>,
 }
 
-/// What one snapshot has changed in the repository.
+/// The result of storing one snapshot in the repository.
 #[derive(Debug, serde::Serialize)]
 pub struct SnapshotSummary {
     /// The snapshot's last batch.
     pub batch: u64,
-    /// The size of its files.
+    /// The total size of the snapshot's files.
     pub bytes: u64,
     /// The size of the files that the repository did not have.
     pub new_bytes: u64,
@@ -67,8 +69,9 @@ pub struct BackupJob<N> {
     nodes: Vec<N>,
     clock: Arc<dyn Clock>,
     plan: BackupPlan,
-    /// Held from the check of a node until its log or manifest is stored, so that the two never come from clusters that
-    /// contradict each other. `None` if it has to be read, as after a write with an unknown result.
+    /// The cached lineage of the repository, or `None` if it must be read again, as after a write with an unknown
+    /// result. The lock is held from checking a node until its log or manifest is stored, so that the log and the
+    /// snapshots never come from conflicting clusters.
     lineage: Mutex<Option<Lineage>>,
     has_found_ledger: AtomicBool,
     metrics: watch::Sender<BackupMetrics>,
@@ -78,11 +81,12 @@ pub struct BackupJob<N> {
     contents: watch::Sender<wire::RepositoryReport>,
     previous: Option<PreviousRepository>,
     has_read_previous: AtomicBool,
-    /// Once the storage has been full, a new reserve would only fill it again.
+    /// Whether the reserved space was released because the storage was full. It is not reserved again, because that
+    /// would refill the storage.
     has_released_reserve: AtomicBool,
 }
 
-/// Where the log continues, and from which node it last came.
+/// The position at which copying the log resumes, and the node that last supplied the log.
 #[derive(Default)]
 struct LogCursor {
     end: Option<LogEnd>,
@@ -92,7 +96,7 @@ struct LogCursor {
 }
 
 impl<N: BackupNode> BackupJob<N> {
-    /// `repository` is that of a [`crate::WriterClaim`].
+    /// Creates a job. `repository` must come from a [`crate::WriterClaim`].
     pub fn new(repository: Repository, nodes: Vec<N>, clock: Arc<dyn Clock>, plan: BackupPlan) -> Self {
         let BackupPlan { snapshot_interval, log_interval, .. } = plan;
         Self {
@@ -113,24 +117,26 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// Also copies the log of the repository that this one continues.
+    /// Makes the job also copy the log of `previous`, the repository that this repository replaces.
     #[must_use]
     pub fn continuing(self, previous: Option<PreviousRepository>) -> Self {
         Self { previous, ..self }
     }
 
-    /// Writes under a claim that was taken after the job was created.
+    /// Makes the job write under `claim`, which was acquired after the job was created.
     #[must_use]
     pub fn under(self, claim: &crate::WriterClaim) -> Self {
         Self { repository: claim.repository(), ..self }
     }
 
-    /// What the repository holds. The key check is empty until the repository has been inspected.
+    /// Subscribes to reports of the repository's contents. The key check is empty until the repository has been
+    /// inspected.
     pub fn contents(&self) -> watch::Receiver<wire::RepositoryReport> {
         self.contents.subscribe()
     }
 
-    /// Deletes what has expired and the reserve, for storage that is full. It stores nothing, so it needs no claim.
+    /// Frees space on full storage by deleting expired data and the reserve object. This stores nothing, so it needs no
+    /// writer claim.
     ///
     /// # Errors
     /// If the storage fails, or no node of the ledger can confirm the time.
@@ -161,7 +167,7 @@ impl<N: BackupNode> BackupJob<N> {
         let mut cursor = LogCursor::default();
         while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         match Box::pin(self.maintain(&mut None)).await {
-            // without these options, only a backup was asked for, and it is complete
+            // Without an archive or a previous repository, only a backup was requested, and the backup is complete.
             Err(fault) if self.plan.keep_log.is_none() && self.previous.is_none() => {
                 tracing::warn!(%fault, "the log could not be completed or indexed. The next run tries again")
             }
@@ -169,16 +175,17 @@ impl<N: BackupNode> BackupJob<N> {
             Ok(_) => {}
         }
         if self.plan.keep_log.is_some() {
-            // confirms the batches that were backfilled
+            // Copying the log again confirms the backfilled batches to the ledger.
             while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         }
         Ok(summary)
     }
 
-    /// Takes snapshots and copies the log until it is dropped, which is safe at any time.
+    /// Takes snapshots and copies the log until the future is dropped, which is safe at any time.
     ///
     /// # Errors
-    /// If the ledger is not the repository's, or another writer has taken over. Every other failure is retried.
+    /// If the nodes belong to a different ledger from the repository's, or another writer has taken over. Every other
+    /// failure is retried.
     pub async fn run(&self) -> Result<Infallible, RepositoryFault> {
         tokio::select! {
             biased;
@@ -209,7 +216,8 @@ impl<N: BackupNode> BackupJob<N> {
             }
             sleep(RETRY.0).await;
         };
-        // the schedule is that of the repository, so a restart changes nothing; a time in the future is a wrong clock's
+        // Derive the schedule from the stored snapshots, so that a restart does not change it. Ignore future times,
+        // which come from a wrong clock.
         let times = snapshots.iter().map(|snapshot| Duration::from_millis(snapshot.taken_ms));
         let newest = times.filter(|time| *time <= self.now()).max().unwrap_or_default();
         self.metrics.send_modify(|metrics| metrics.snapshot_time = newest);
@@ -243,7 +251,8 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// Tries the nodes in turn, beginning with `first`, until one serves. Returns which one did.
+    /// Calls `attempt` on each node, starting at index `first`, until a call succeeds. Returns that node's index and
+    /// the result.
     async fn with_node<T>(
         &self,
         first: usize,
@@ -275,7 +284,8 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// Nodes of other clusters end the process, unless one that does not answer now may be of a ledger that it has found.
+    /// Builds the error for the case that no node is usable. A node of another cluster makes the error fatal, unless
+    /// the job has reached the right ledger before and a currently unavailable node may belong to that ledger.
     fn no_node_fault(&self, problems: &[Problem], mut reasons: Vec<String>) -> RepositoryFault {
         let may_return = !problems.is_empty() && self.has_found_ledger.load(Ordering::Relaxed);
         let is_forked = !reasons.is_empty() && !may_return;
@@ -289,7 +299,8 @@ impl<N: BackupNode> BackupJob<N> {
         Problem::new(kind.unwrap_or(ProblemKind::Unreachable), reasons.join("; ")).into()
     }
 
-    /// Checks that a node is of the repository's ledger. Nothing else is added to the repository while the guard is held.
+    /// Checks that a node belongs to the repository's ledger. Nothing else is added to the repository while the
+    /// returned guard is held.
     async fn admit(&self, node: &N) -> Result<(MutexGuard<'_, Option<Lineage>>, NodeReport), RepositoryFault> {
         let mut guard = self.lineage.lock().await;
         let lineage = match &mut *guard {
@@ -307,7 +318,7 @@ impl<N: BackupNode> BackupJob<N> {
             let result = self.store_snapshot(progress).await;
             let is_full = self.plan.keep.is_some() && result.as_ref().is_err_and(RepositoryFault::is_full);
             if is_full {
-                // also removes the incomplete snapshot, so that the log can continue
+                // This also removes the incomplete snapshot, so that the log can continue.
                 self.free_space().await?;
             }
             result
@@ -337,7 +348,8 @@ impl<N: BackupNode> BackupJob<N> {
         let clocks =
             while_catching_up(async || self.complete(&self.nodes[index], &report, &manifest, taken_ms).await).await?;
         self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
-        // storage that forbids deleting must not cause one snapshot after another
+        // An expiry failure does not fail the snapshot. Otherwise, storage that forbids deletion would cause endless
+        // snapshots.
         let expired = self.repository.expire(&self.plan, clocks, Space::Available).await;
         let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot().total_bytes());
@@ -350,7 +362,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(SnapshotSummary { batch, bytes, new_bytes, expired_snapshots })
     }
 
-    /// Stores a snapshot's manifest. Hours may have passed since its node was checked, and the log may have come from another.
+    /// Checks the node again, then stores the snapshot's manifest. Hours may have passed since the first check, and the
+    /// log may have come from another node.
     async fn complete(
         &self,
         node: &N,
@@ -367,7 +380,7 @@ impl<N: BackupNode> BackupJob<N> {
             Lineage::of(before, *manifest.head()).admit(node, &report).await?;
             Ok((guard, report))
         };
-        // the next attempt decides whether any node is of the repository's ledger
+        // Make the error retryable: the next attempt decides whether any node belongs to the repository's ledger.
         let (mut guard, report) = checked.await.map_err(|fault| {
             let RepositoryFault::Forked(why) = fault else { return fault };
             Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {why}")).into()
@@ -380,13 +393,14 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(clocks)
     }
 
-    /// Continues the log at the cursor, or where the repository's ends. Before the first snapshot there is nothing to continue.
+    /// Copies new batches, starting at the cursor or else at the end of the repository's log. Copies nothing before the
+    /// first snapshot exists.
     async fn copy_log(&self, cursor: &mut LogCursor) -> Result<(), RepositoryFault> {
         let started = self.now();
         self.repository.require_present().await?;
         let LogCursor { end, signed: last_signed, .. } = cursor;
         let copy = async |node: &N| {
-            // read before the report, so that the log reaches this head
+            // Read the signed head before the report, so that the copied log includes the signed head's batch.
             let signed = node.signed_head().await?;
             let (mut guard, report) = self.admit(node).await?;
             if end.is_none() {
@@ -443,7 +457,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
-    /// The end of the log that continues the newest snapshot that it has reached. What lies after a hole is copied again.
+    /// Finds where to resume copying: the end of the contiguous log that follows the newest snapshot that the log has
+    /// reached. Batches after a gap are copied again.
     async fn log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
         let log = self.repository.log().await?;
         let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
@@ -457,7 +472,7 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// The place after the first snapshot that contains this batch.
+    /// Returns the point at which the log resumes after the first intact snapshot that contains `batch`.
     async fn snapshot_from(&self, node: &N, batch: u64) -> Result<Option<LogEnd>, RepositoryFault> {
         for snapshot in self.repository.snapshots().await?.iter().filter(|snapshot| snapshot.batch >= batch) {
             let Some(manifest) = self.repository.intact_manifest(snapshot).await? else { continue };

@@ -1,4 +1,4 @@
-//! Protects each object together with its name, so that none can be changed or put in another's place unnoticed.
+//! Checksums or encrypts each object together with its name, so that a modified or substituted object is detected.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use seams::{Entropy, OsEntropy};
@@ -6,13 +6,13 @@ use seams::{Entropy, OsEntropy};
 /// How the objects of a repository are stored.
 #[derive(Clone)]
 pub(crate) enum Seal {
-    /// The content, then a BLAKE3 hash. This reveals accidents, but not forgeries.
+    /// The content followed by a BLAKE3 hash, which detects corruption but not forgery.
     Checksum,
     /// The content under AES-256-GCM, then the random salt from which the object's own key is derived.
     Encryption([u8; 32]),
 }
 
-/// Each key encrypts one object, so the nonce need not vary.
+/// Derives an object's key and nonce. Each key encrypts only one object, so the nonce is constant.
 fn cipher(secret: &[u8; 32], salt: &[u8; 32]) -> (LessSafeKey, Nonce) {
     let key = blake3::derive_key("seriatim backup object 1", &[*secret, *salt].concat());
     (
@@ -26,7 +26,7 @@ fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
 }
 
 impl Seal {
-    /// The bytes that it adds to each object.
+    /// The number of bytes that the protection adds to each object.
     pub(crate) const fn overhead(&self) -> u64 {
         match self {
             Self::Checksum => 32,
@@ -49,7 +49,7 @@ impl Seal {
         content
     }
 
-    /// The content, unless the object, its name or the key is another than it was closed with.
+    /// Verifies an object and returns its content, or `None` if the object was modified or the name or key is wrong.
     pub(crate) fn open(&self, name: &str, mut object: Vec<u8>) -> Option<Vec<u8>> {
         let (body, trailer) = object.split_last_chunk_mut::<32>()?;
         let length = match self {

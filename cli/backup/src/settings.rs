@@ -1,6 +1,6 @@
 //! The variables that configure object storage. Every command reads them here, from its environment or from a file.
 //!
-//! Values are secrets: no error and no `Debug` output contains one, other than the path of a file.
+//! Values are secret. No error or `Debug` output contains a value, except for file paths.
 
 mod env_file;
 mod providers;
@@ -31,7 +31,7 @@ impl From<StorageSettingsFault> for RepositoryFault {
 pub struct StorageSettings(BTreeMap<String, String>);
 
 impl StorageSettings {
-    /// The storage variables of this process.
+    /// Reads the storage variables from this process's environment.
     #[must_use]
     pub fn from_environment() -> Self {
         let variables =
@@ -39,7 +39,8 @@ impl StorageSettings {
         Self::from_variables(variables.filter(|(name, _)| providers::is_read(unpadded(name))))
     }
 
-    /// An empty value counts as unset. Variables that no provider reads, such as `HTTPS_PROXY`, are kept unchanged.
+    /// Builds settings from name and value pairs. An empty value counts as unset. Variables that no provider reads,
+    /// such as `HTTPS_PROXY`, are stored unchanged.
     #[must_use]
     pub fn from_variables<N: AsRef<str>, V: AsRef<str>>(variables: impl IntoIterator<Item = (N, V)>) -> Self {
         let tidied = variables.into_iter().map(|(name, value)| {

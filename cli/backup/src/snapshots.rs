@@ -15,15 +15,16 @@ use crate::{Repository, RepositoryFault};
 
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const CHUNKS: &str = "chunks";
-/// Files are cut into objects of this size, so that no request is long and an interrupted one leaves nothing behind.
+/// Files are split into objects of this size, so that requests are short and an interrupted upload leaves no partial
+/// data.
 const CHUNK_BYTES: usize = 8 << 20;
 
 /// Identifies a snapshot in its repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotName {
-    /// Its last batch.
+    /// The last batch that the snapshot contains.
     pub batch: u64,
-    /// When it began, in milliseconds of Unix time.
+    /// The time at which the snapshot started, in milliseconds of Unix time.
     pub taken_ms: u64,
 }
 
@@ -51,9 +52,6 @@ fn invalid_snapshot(what: &str) -> RepositoryFault {
 
 impl Repository {
     /// The complete snapshots, oldest first.
-    ///
-    /// # Errors
-    /// If the storage fails.
     pub async fn snapshots(&self) -> Result<Vec<SnapshotName>, RepositoryFault> {
         self.snapshots_in(SNAPSHOTS).await
     }
@@ -72,7 +70,8 @@ impl Repository {
         Ok(BackupManifest::read(&self.get(&snapshot.path()).await?)?)
     }
 
-    /// The manifest, or `None` with a warning if it is damaged. Other snapshots do not depend on it.
+    /// Reads a snapshot's manifest. A corrupt manifest does not affect other snapshots, so it gives a warning and
+    /// `None`.
     ///
     /// # Errors
     /// If the storage fails, or the format is unknown.
@@ -80,7 +79,7 @@ impl Repository {
         RepositoryFault::unless_damaged(self.manifest(snapshot).await)
     }
 
-    /// A test of whether a file has all its chunks now, at their full length.
+    /// Returns a predicate that tests whether all chunks of a file are currently stored at their full length.
     pub(crate) async fn stored_files(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
         let chunks = self.list(CHUNKS).await?.into_iter();
         let lengths: BTreeMap<String, u64> =
@@ -90,7 +89,7 @@ impl Repository {
         })
     }
 
-    /// Asks for a snapshot without the files of the newest one that are stored whole.
+    /// Builds a snapshot request that excludes the fully stored files of the newest snapshot.
     pub(crate) async fn snapshot_request(&self) -> Result<wire::BackupRequest, RepositoryFault> {
         let is_stored = self.stored_files().await?;
         let mut known = Vec::new();
@@ -109,7 +108,8 @@ impl Repository {
         Ok(wire::BackupRequest { known })
     }
 
-    /// Stores the files of a node's snapshot. Returns its manifest, which is not stored yet, and the bytes that were new.
+    /// Stores the files of a node's snapshot. Returns the manifest, which is not stored yet, and the number of bytes
+    /// added.
     pub(crate) async fn add_files(
         &self,
         begin: wire::BackupBegin,
@@ -130,9 +130,9 @@ impl Repository {
         Ok((manifest, total))
     }
 
-    /// Makes a snapshot count, if all its files are there.
+    /// Completes a snapshot by storing its manifest, after checking that all its files are present.
     pub(crate) async fn add_manifest(&self, manifest: &BackupManifest, taken_ms: u64) -> Result<(), RepositoryFault> {
-        // somebody may have deleted chunks meanwhile
+        // Another process may have deleted chunks in the meantime.
         let is_stored = self.stored_files().await?;
         if let Some(missing) = manifest.snapshot().files().iter().find(|file| !is_stored(file)) {
             return Err(RepositoryFault::StoreFailed(format!("{} disappeared after it was written", missing.name())));
@@ -141,13 +141,14 @@ impl Repository {
         self.put(&name.path(), manifest.to_json().to_string().into_bytes()).await
     }
 
-    /// The last chunk is written only if the whole file has its hash, so a file with all its chunks is right.
+    /// Stores one file as chunks. The last chunk is written only if the file's hash matches, so a file with all its
+    /// chunks is known to be correct.
     async fn add_file(&self, number: u32, file: &FileEntry, parts: &mut Parts) -> Result<(), RepositoryFault> {
         let (mut hasher, mut buffer) = (blake3::Hasher::new(), Vec::new());
         for name in chunk_names(file) {
             while buffer.len() < CHUNK_BYTES && hasher.count() < file.length() {
                 match next_part(parts).await? {
-                    // of a file that is stored already
+                    // Skip the pieces of files that are already stored.
                     Part::Piece(piece) if piece.file < number => {}
                     Part::Piece(piece) if (piece.file, piece.offset) == (number, hasher.count()) => {
                         hasher.update(&piece.bytes);
@@ -170,7 +171,7 @@ impl Repository {
     }
 }
 
-/// The first part of a snapshot.
+/// Reads the first message of a snapshot stream, which carries the manifest.
 pub(crate) async fn announcement(parts: &mut Parts) -> Result<wire::BackupBegin, RepositoryFault> {
     let Part::Begin(begin) = next_part(parts).await? else { return Err(invalid_snapshot("has no manifest")) };
     Ok(begin)

@@ -1,4 +1,5 @@
-//! The nodes that backups come from. Each is asked by itself, so that what is stored comes from the node that was checked.
+//! The nodes from which backups are taken. Each request goes to one specific node, so that the stored data comes from
+//! the node that was checked.
 
 use std::collections::BTreeSet;
 
@@ -21,13 +22,13 @@ pub type Parts = BoxStream<'static, Result<wire::BackupPart, tonic::Status>>;
 /// Distinguishes clusters whose ledgers have the same name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ClusterIdentity {
-    /// Empty before protocol 6.
+    /// The cluster's incarnation id, which is empty before protocol 6.
     pub incarnation: Vec<u8>,
-    /// The numbers and keys of its members.
+    /// The node id and public key of each cluster member.
     pub members: BTreeSet<(u64, Vec<u8>)>,
 }
 
-/// A node's state once it has applied all that its cluster has acknowledged.
+/// A node's state after it has applied every write that its cluster has acknowledged.
 #[derive(Debug, Clone)]
 pub struct NodeReport {
     /// The newest head.
@@ -39,7 +40,8 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Fails if the address now answers with another incarnation. The next report says which ledger that is.
+    /// Fails if the node's address now serves a different incarnation. The next report identifies that incarnation's
+    /// ledger.
     pub(crate) fn require_incarnation(&self, now: &[u8]) -> Result<(), Problem> {
         if self.identity.incarnation == now || !Guard::Incarnation.is_enabled() {
             return Ok(());
@@ -49,27 +51,28 @@ impl NodeReport {
     }
 }
 
-/// One node, as backups use it.
+/// The operations that a backup job needs from one node.
 #[expect(async_fn_in_trait, reason = "a job is never moved to another task")]
 pub trait BackupNode {
-    /// Its address, for messages.
+    /// The node's address, for use in messages.
     fn address(&self) -> &str;
-    /// Its state, after it has caught up with its cluster.
+    /// Returns the node's state after the node has caught up with its cluster.
     async fn report(&self) -> Result<NodeReport, Problem>;
-    /// The batches from this one on.
+    /// Streams batches, starting at `from_batch`.
     async fn records(&self, from_batch: u64) -> Result<Records, Problem>;
-    /// A page of the attestations from this number on, which is empty only if there are none.
+    /// Returns a page of attestations, starting at number `from`. The page is empty only if there are no more
+    /// attestations.
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem>;
-    /// The number of the first attestation about a batch, or else of the newest.
+    /// Returns the number of the first attestation that covers `batch`, or else the number of the newest attestation.
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem>;
     /// A new snapshot, without the files that the request lists as known.
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<Parts, Problem>;
-    /// Its current head, if a majority of the voters sign it soon.
+    /// Returns the node's current head if a majority of the voters sign it promptly.
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem>;
-    /// The roots of those subtrees of the Merkle log that it retains.
+    /// Returns the root hashes of the requested Merkle subtrees that the node still retains.
     async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
     /// Which batches are proved and archived.
     async fn coverage(&self) -> Result<Coverage, Problem>;
-    /// Tells the ledger what the archive has stored.
+    /// Reports to the ledger which batches and attestations the archive has stored.
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem>;
 }

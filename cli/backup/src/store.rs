@@ -1,6 +1,6 @@
-//! The storage that a location names, with retries.
+//! Access to a repository's directory or object storage, with retries.
 //!
-//! Every request can be repeated: an object's name decides its content, and what is gone already counts as deleted.
+//! Every request is idempotent: an object's name determines its content, and deleting a missing object succeeds.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,26 +17,28 @@ use crate::guards::Guard;
 use crate::settings::Bucket;
 use crate::{RepositoryFault, StorageSettings};
 
-/// How long a request is retried before the storage has ever answered: its address may be mistyped.
+/// How long the first request to the storage is retried. This is short because the address may be mistyped.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a writer retries a request. After that its failure is counted, and the snapshot or the copy of the log begins again.
+/// How long a writer retries a request before it counts a failure and restarts the snapshot or the log copy.
 pub(crate) const WRITER_RETRY_TIMEOUT: Duration = Duration::from_secs(2 * 60);
-/// How long a reader retries a request. Giving up loses the work of hours.
+/// How long a reader retries a request. This is long because giving up can lose hours of work.
 pub(crate) const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// A request that times out can use up the retry timeout by itself.
+/// The minimum number of attempts, because one attempt that times out can use up the whole retry timeout.
 const ATTEMPTS_MIN: u32 = 3;
-/// The first and the longest pause between two attempts.
+/// The initial and the maximum backoff between attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));
 
 pub(crate) type Request<'a, T> = BoxFuture<'a, Result<T, RepositoryFault>>;
 
-/// Objects by name. Each call is one attempt, and [`RepositoryFault::StoreUnavailable`] says that another may succeed.
+/// Storage for named objects. Each call makes one attempt, and [`RepositoryFault::StoreUnavailable`] means that a retry
+/// may succeed.
 pub(crate) trait Objects: Debug + Send + Sync {
     fn fetch<'a>(&'a self, name: &'a str) -> Request<'a, Option<Vec<u8>>>;
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()>;
     fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>>;
     fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()>;
-    /// At least the objects whose names are between `after` and `until`. `until` may be set only if listings are sorted.
+    /// Lists at least the objects whose names are between `after` and `until`. `until` may be set only if listings are
+    /// sorted.
     fn partial_listing<'a>(
         &'a self,
         folder: &'a str,
@@ -118,7 +120,7 @@ pub(crate) fn is_remote(location: &str) -> bool {
     location.split('/').next().is_some_and(|first| first.contains(':')) && !std::path::Path::new(location).is_dir()
 }
 
-/// The storage at a location. A folder has to exist.
+/// Opens the storage at `location`. A local directory must already exist.
 pub(crate) fn at(location: &str, settings: &StorageSettings) -> Result<Arc<dyn ObjectStore>, RepositoryFault> {
     Ok(match Bucket::at(location)? {
         Some(bucket) => Arc::new(bucket.client(settings)?),
@@ -142,7 +144,8 @@ mod tests {
     const WHOLE: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 5\r\netag: \"1\"\r\n\
                          last-modified: Thu, 24 Dec 2026 17:30:00 GMT\r\n\r\nwhole";
 
-    /// Reads an object from an S3 server that gives these answers, and then always the last. Returns the number of requests.
+    /// Reads an object from a mock S3 server that sends `responses` in order and then repeats the last. Also returns
+    /// the number of requests.
     async fn fetch_from(answers: Vec<&'static str>) -> (Result<Option<Vec<u8>>, RepositoryFault>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let store = AmazonS3Builder::new()
@@ -154,7 +157,7 @@ mod tests {
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         let (store, requests): (Arc<dyn ObjectStore>, _) = (Arc::new(store.build().unwrap()), AtomicUsize::new(0));
         let serve = async {
-            // connections stay open, so an answer that is not complete times out
+            // Connections stay open, so an incomplete response times out.
             let mut open = Vec::new();
             loop {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();

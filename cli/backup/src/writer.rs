@@ -1,11 +1,11 @@
-//! One process writes to a repository at a time.
+//! Writer claims, which ensure that only one process writes to a repository at a time.
 //!
-//! A writer stores a claim under the next number, and renews it with new content. The highest claim is the writer's, and it
-//! checks that before every change. A successor watches that claim: it is refused if the content changes, and takes over if the
-//! claim is released or stays the same for [`CLAIM_EXPIRY`]. No two clocks are compared, and the storage needs neither
-//! conditional writes nor the right to delete.
+//! A writer stores a claim under the next number, and renews the claim by changing its content. Before every change,
+//! the writer checks that its claim is still the highest. A new writer watches the highest claim. The new writer is
+//! refused if the content changes, and takes over if the claim is released or unchanged for [`CLAIM_EXPIRY`]. No two
+//! clocks are compared, and the storage needs neither conditional writes nor permission to delete.
 //!
-//! Deliberately absent: a request that was sent before a takeover cannot be called back.
+//! Known limitation: a request that was sent before a takeover cannot be cancelled.
 
 use std::fs::{self, File, TryLockError};
 use std::path::Path;
@@ -30,24 +30,24 @@ use crate::{Repository, RepositoryFault};
 
 pub(crate) const WRITERS: &str = "writers";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-/// Several renewals may fail before a writer is replaced.
+/// How long a claim stays valid without renewal. This allows several renewals to fail before the writer is replaced.
 pub(crate) const CLAIM_EXPIRY: Duration = Duration::from_secs(20);
-/// How often a successor looks at the claim.
+/// How often a new writer polls the previous writer's claim.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct ClaimContent {
-    /// For people: the process and its machine.
+    /// A human-readable description of the writer's process and host.
     process: String,
-    /// The boot id of the kernel that holds a lock on the folder for this writer. On that machine, a lock that is free shows
-    /// that the writer has ended.
+    /// The boot id of the host on which the writer has locked the directory. On that host, a free lock proves that the
+    /// writer has exited.
     locked_by: Option<String>,
     renewals: u64,
     released: bool,
 }
 
-/// The right to write to a repository. If it is dropped, it expires.
+/// The exclusive right to write to a repository. A dropped claim is no longer renewed, and expires.
 #[derive(Debug)]
 pub struct WriterClaim {
     repository: Repository,
@@ -65,7 +65,7 @@ fn kernel_value(name: &str) -> Option<String> {
 }
 
 impl WriterClaim {
-    /// Becomes the repository's writer, and removes what killed ones have left.
+    /// Becomes the repository's writer, and removes the claims and unfinished uploads of earlier writers.
     ///
     /// # Errors
     /// If another writer is running, or the storage fails.
@@ -84,11 +84,11 @@ impl WriterClaim {
         let renewal = Renewal::spawn(repository.clone().renew(name, content));
         let earlier: Vec<_> = repository.numbered(WRITERS).await?.into_iter().filter(|claim| *claim < name).collect();
         if earlier.iter().any(|(number, _)| *number == name.0) {
-            // one that started at the same time may have begun a request
+            // A competing writer that started at the same time may have a request in flight.
             sleep(CLAIM_EXPIRY).await;
         }
         repository.require_present().await?;
-        // storage may forbid this, and lower claims do no harm
+        // The storage may forbid deletion, and lower claims are harmless, so errors are ignored.
         drop(repository.objects.remove(&earlier.into_iter().map(path).collect::<Vec<_>>()).await);
         if let Some(folder) = &repository.folder {
             remove_unfinished_uploads(folder);
@@ -102,7 +102,8 @@ impl WriterClaim {
         self.repository.clone()
     }
 
-    /// Lets a successor start at once. The claim stays, so that no lower one counts again. If this fails, it expires.
+    /// Marks the claim as released, so that a new writer can start immediately. The claim stays stored, so that no
+    /// lower claim becomes valid again. If the release fails, the claim expires.
     pub async fn release(self) {
         drop(self.renewal);
         let released = ClaimContent { released: true, ..ClaimContent::default() };
@@ -112,7 +113,7 @@ impl WriterClaim {
 
 /// Removes unfinished uploads, which are files named `OBJECT#NUMBER` that no listing shows.
 fn remove_unfinished_uploads(folder: &Path) {
-    // made by the writer, so that it can list the pins of any user
+    // The writer creates this directory, so that it has permission to list the pins of any user.
     drop(fs::create_dir(folder.join(READERS)));
     let of_archive = ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
     for part in ["", SNAPSHOTS, EXPIRED, CHUNKS, LOG, CLUSTERS, READERS, WRITERS, RESERVE].into_iter().chain(of_archive)
@@ -134,7 +135,7 @@ fn remove_unfinished_uploads(folder: &Path) {
 }
 
 impl Repository {
-    /// Fails if this is a writer's handle, and another writer has taken over. One attempt.
+    /// Fails if this handle has a writer claim and another writer has taken over. Does not retry.
     pub(crate) async fn require_claim(&self) -> Result<(), RepositoryFault> {
         let Some(own) = self.claim.filter(|_| Guard::Fence.is_enabled()) else { return Ok(()) };
         let claims = self.objects.listing(WRITERS).await?;
@@ -143,12 +144,12 @@ impl Repository {
             Some(highest) if highest > own => {
                 Err(RepositoryFault::SecondWriter(format!("{}, which has taken over", self.holder(highest).await)))
             }
-            // the next renewal stores it again, unless the whole repository is gone
+            // The next renewal stores the claim again, unless the whole repository has disappeared.
             _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", path(own)))),
         }
     }
 
-    /// The time by the storage's clock, in milliseconds of Unix time: that of the writer's last renewal.
+    /// Approximates the storage's clock by the modification time of this writer's claim, in milliseconds of Unix time.
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
         let claims = self.list(WRITERS).await?;
         let own = claims.iter().find(|claim| numbers::<2>(claim).map(ClaimName::from) == self.claim);
@@ -156,10 +157,10 @@ impl Repository {
         Ok(own.ok_or_else(gone)?.last_modified.timestamp_millis())
     }
 
-    /// `None` for object storage, and for a file system without locks.
+    /// Locks the repository's directory. Returns `None` for object storage and for file systems without locks.
     async fn lock_folder(&self) -> Result<Option<File>, RepositoryFault> {
         let Some(folder) = self.folder.as_ref().and_then(|folder| File::open(folder).ok()) else { return Ok(None) };
-        // a process that was killed a moment ago may still hold it
+        // A process that was just killed may still hold the lock.
         for _ in 0..4 {
             match folder.try_lock() {
                 Ok(()) => return Ok(Some(folder)),
@@ -176,7 +177,7 @@ impl Repository {
         if named.is_empty() { "an unknown process".to_owned() } else { named }
     }
 
-    /// A damaged claim is read as an empty one.
+    /// Reads a claim's content. A missing or corrupt claim is treated as empty.
     async fn claim_content(&self, claim: ClaimName) -> Result<ClaimContent, RepositoryFault> {
         let content = self.fetch(&path(claim)).await?.and_then(|object| self.seal.open(&path(claim), object));
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default())
@@ -215,7 +216,7 @@ impl Repository {
     }
 
     async fn renew_once(&self, name: ClaimName, content: &ClaimContent) -> Result<(), RepositoryFault> {
-        // nothing is written into the mount point of a disk that is gone
+        // Avoid writing into the mount point of an unmounted disk.
         if self.folder.is_some() && self.objects.fetch(DESCRIPTION).await?.is_none() {
             return Ok(());
         }
@@ -227,7 +228,7 @@ impl Repository {
         loop {
             sleep(pause).await;
             content.renewals += 1;
-            // one request that hangs must not cost the claim
+            // A single hanging request must not let the claim expire.
             let renewed = timeout(RENEWAL_INTERVAL, self.renew_once(name, &content)).await;
             pause = if renewed.is_err() { Duration::ZERO } else { RENEWAL_INTERVAL };
             if !matches!(renewed, Ok(Ok(()))) {

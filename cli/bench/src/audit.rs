@@ -1,9 +1,9 @@
-//! Audits the end state from what every node itself reports: streams its whole history, and recomputes everything from it.
+//! Audits the ledger's final state by streaming each node's whole history and recomputing the state from it.
 //!
-//! For each node: the Merkle root of all outcomes and the digest of all live outputs match its head; every acknowledged
-//! transaction is there, committed, exactly once; every asset's live outputs add up to its supply, and none of them is locked
-//! to a settlement that will not happen. Between nodes: the heads are equal. For a sample of transactions: the receipts are
-//! verified offline against the nodes' keys.
+//! For each node, the audit checks that the Merkle root of all outcomes and the digest of all unspent outputs match the
+//! head, that every acknowledged transaction is committed exactly once, that each asset's unspent outputs add up to its
+//! supply, and that no output is locked in an abandoned settlement. All nodes must have the same head. The receipts of
+//! a sample of transactions are verified offline against the nodes' keys.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::report::Report;
 
 /// How long the nodes may take to reach the same head after the load has stopped.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an update stream may be silent.
+/// The maximum wait for the next message of an update stream.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many receipts are verified.
 const RECEIPTS: usize = 50;
@@ -34,8 +34,8 @@ pub struct ExpectedState<'a> {
     pub supply: &'a [(AssetType, Quantity)],
 }
 
-/// Audits each node by itself, and adds the findings to the report. Calls `progress` with the number of outcomes read so far,
-/// and the total over all nodes.
+/// Audits each node separately, and adds the findings to the report. Calls `progress` with the number of outcomes read
+/// so far, and the total over all nodes.
 pub async fn audit(
     nodes: &[Client],
     expected: &ExpectedState<'_>,
@@ -66,8 +66,8 @@ pub async fn audit(
     report.receipts_verified = verify_receipts(nodes, expected.acknowledged, report).await;
 }
 
-/// Waits until all nodes show the same head. Reads it linearizably, because only that covers everything acknowledged: a local
-/// read returns the last head that was signed.
+/// Waits until all nodes report the same head. Only a linearizable read covers every acknowledged transaction, because
+/// a local read returns the last signed head.
 async fn converged(nodes: &[Client]) -> Result<Head, String> {
     let begun = Instant::now();
     loop {
@@ -89,7 +89,7 @@ async fn converged(nodes: &[Client]) -> Result<Head, String> {
     }
 }
 
-/// The history of a node, recomputed.
+/// The ledger state that the audit recomputes from one node's history.
 struct RecomputedHistory {
     frontier: MerkleFrontier,
     live: HashMap<OutputId, Contract>,

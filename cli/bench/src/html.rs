@@ -22,7 +22,7 @@ svg { width: 100%; height: auto; display: block; }
 .good { color: #1a7f37; font-weight: 600; } .bad { color: #c1121f; font-weight: 600; }
 ";
 
-/// A page that is being built.
+/// A builder for an HTML report page.
 #[derive(Debug)]
 pub struct Page {
     body: String,
@@ -39,7 +39,7 @@ impl Page {
         page
     }
 
-    /// The overall result, in green or red.
+    /// Adds the overall result, in green if `passed` and otherwise in red.
     pub fn verdict(&mut self, good: bool, text: &str) {
         let class = if good { "good" } else { "bad" };
         self.push(format_args!("<p class=\"{class}\">{}</p>\n", escape(text)));
@@ -59,7 +59,7 @@ impl Page {
         self.table("rows", heading, names, rows);
     }
 
-    /// As [`Self::rows`], for tables whose second column contains words.
+    /// Adds a table of numbers whose second column contains left-aligned text.
     pub fn named_rows(&mut self, heading: &str, names: &[&str], rows: &[Vec<String>]) {
         self.table("rows named", heading, names, rows);
     }

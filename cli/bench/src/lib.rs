@@ -1,7 +1,8 @@
-//! The load generator: settlements between many parties, an audit of the end state based on what every node itself reports,
-//! and one report format for all of it. Users measure their own clusters with it, and `seriatim demo` shows a cluster at work.
+//! The load generator. It runs settlements between many parties, audits the final state that each node reports, and
+//! writes the results in one report format. Users benchmark their own clusters with it, and `seriatim demo` uses it to
+//! show a cluster under load.
 //!
-//! Everything goes through the client SDK, to a cluster that is already running.
+//! All requests go through the client SDK to a cluster that is already running.
 //!
 //! Deliberately absent: starting clusters (crate `seriatim`), comparisons and models (crate `seriatim-lab`), and any
 //! knowledge of how a node works inside.
@@ -24,6 +25,6 @@ pub mod proofs;
 
 /// Whether this is the build of `./demo` and `./test`: hardly optimised, and with debug assertions.
 pub const IS_QUICK_BUILD: bool = cfg!(debug_assertions);
-/// Stands beside every figure of the quick build.
+/// The warning that accompanies every measurement from the quick build.
 pub const QUICK_BUILD_NOTE: &str =
     "This is the quick build, which is slower than a release build. For benchmarks, use `scripts/build-optimised`.";

@@ -17,7 +17,7 @@ use crate::signers::{Algorithm, PartyKeys, set_policies};
 use crate::sustained::Sustained;
 use crate::trade::{Market, TradeFault, TradeOptions};
 
-/// When settlements start.
+/// The arrival model, which decides when settlements start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrivals {
     /// Each pair starts its next settlement as soon as the last one has ended.
@@ -29,19 +29,19 @@ pub enum Arrivals {
 /// The options of a run.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// When settlements start.
+    /// Whether settlements arrive in a closed loop or at a fixed rate.
     pub arrivals: Arrivals,
-    /// The parties, and how much they settle at once.
+    /// The trading parties, and the number of settlements per transaction.
     pub trade: TradeOptions,
-    /// Client connections that share the pairs.
+    /// The number of client connections over which the trading pairs are spread.
     pub connections: usize,
     /// Whether the clients use [`client::ClientBuilder::sign_observed_head`].
     pub signs_observed_head: bool,
-    /// How many live outputs the ledger is filled with before the run.
+    /// The number of unspent outputs to create before the run.
     pub live_outputs: u64,
     /// How many parties that do not trade get a signing policy before the run.
     pub idle_policies: u64,
-    /// How long the load runs before the measurement. Not part of any figure.
+    /// How long the load runs before the measurement starts. The warm-up is excluded from the results.
     pub warm_up: Duration,
     /// How long the measurement takes.
     pub duration: Duration,
@@ -50,13 +50,13 @@ pub struct Load {
 /// Why a run could not be completed.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadFault {
-    /// A client cannot be made.
+    /// The client configuration is invalid.
     #[error(transparent)]
     Client(#[from] ConfigurationFault),
     /// The ledger did not accept the transactions that prepare the load.
     #[error("before the load: {0}")]
     Trade(#[from] TradeFault),
-    /// A task panicked, which is a bug in this program.
+    /// A task panicked, which is a bug in the load generator.
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
 }
@@ -70,13 +70,13 @@ pub struct LoadSummary {
     pub supply: Vec<(AssetType, Quantity)>,
 }
 
-/// Is told about the progress of a run.
+/// Receives progress notifications during a benchmark run.
 pub trait LoadObserver: Sync {
-    /// `done` of the `what` that fill the ledger have been created, `of` so many.
+    /// Reports that `created` of `total` items have been preloaded. `item_kind` names the items, such as "outputs".
     fn preloaded(&self, what: &'static str, done: u64, of: u64);
-    /// This many pairs of parties are about to get the assets that they settle with.
+    /// Reports that `pairs` pairs of parties are about to receive their initial assets.
     fn endowing(&self, pairs: usize);
-    /// The load starts.
+    /// Reports that preparation is complete and the load is starting.
     fn begun(&self);
 }
 
@@ -95,7 +95,7 @@ impl Load {
     ) -> Result<LoadSummary, LoadFault> {
         let connect = || nodes.client().sign_observed_head(self.signs_observed_head).connect();
         let connections: Vec<Client> = (0..self.connections.max(1)).map(|_| connect()).collect::<Result<_, _>>()?;
-        // on an idle ledger, the first batch of the preparation can prune the head that its other transactions would sign
+        // On an idle ledger, the first setup batch can prune the head that the remaining setup transactions would sign.
         let preparing = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
         let mut done = LoadSummary::default();
         if self.live_outputs > 0 {
@@ -131,7 +131,7 @@ impl Load {
     }
 }
 
-/// Settles from `begin` on for `length`, and then until nothing is under way.
+/// Runs settlements from `begin` for `duration`, then waits for the settlements in flight.
 pub async fn trade(
     market: Market,
     connections: Vec<Client>,

@@ -1,8 +1,9 @@
 //! Counts and latencies that workers add to during a run, in total and second by second.
 //!
-//! If a meter has a window, it measures only what falls into it. Counts belong to the moment when something ended; latencies
-//! and offers to the moment when it started or was due. Whatever started inside the window is timed to its end, however late
-//! that comes: leaving out the slowest would make the results look better than they are (coordinated omission).
+//! A meter with a window measures only events within that window. Counts are attributed to the time of completion, and
+//! latencies and offered load to the actual or scheduled start. An operation that starts inside the window is timed
+//! until it completes, however late, because omitting the slowest operations would flatter the results (coordinated
+//! omission).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,13 +17,13 @@ use crate::report::{Latency, Offered, Report, SecondMetrics, number};
 
 /// The longest latency that is recorded exactly, in microseconds: ten minutes.
 const LATENCY_MAX: u64 = 600_000_000;
-/// Significant digits of latencies: for the whole run, and for each second, of which there are many.
+/// The significant digits of the latency histograms: first for the whole run, then for the many per-second histograms.
 const DIGITS: (u8, u8) = (3, 2);
 
-/// The counts of one run. Live views can read them while workers write.
+/// The counts and latencies of one run. A progress display can read them while workers write.
 #[derive(Debug)]
 pub struct Meter {
-    /// The meter of all runs. It gets the same counts, except those of offers.
+    /// The meter that aggregates all runs. It receives every count except the offered load.
     whole: Option<Arc<Meter>>,
     window: OnceLock<MeasuredInterval>,
     created: Instant,
@@ -70,25 +71,26 @@ impl Default for Meter {
 }
 
 impl Meter {
-    /// A meter for one run. Its counts, except those of offers, are also added to the meter of all runs.
+    /// Creates a meter for one run that also adds its counts, except the offered load, to `parent`.
     #[must_use]
     pub fn part_of(whole: &Arc<Self>) -> Self {
         Self { whole: Some(Arc::clone(whole)), ..Self::default() }
     }
 
-    /// Measures only from `begin` for `length`. Later calls have no effect. Without a window, a meter measures everything.
+    /// Restricts measurement to `length` from `begin`. Later calls have no effect. Without a window, a meter measures
+    /// everything.
     pub fn measure(&self, begin: Instant, length: Duration) {
         self.window.get_or_init(|| MeasuredInterval { begin, length });
     }
 
-    /// Counts a committed transaction that was submitted at `since`.
+    /// Counts a committed transaction that was submitted at `started_at`.
     pub fn transaction(&self, since: Instant) {
         self.whole.iter().for_each(|whole| whole.transaction(since));
         self.count(Instant::now(), |counts| counts.transactions += 1);
         self.time(since, |counts| &mut counts.transaction_latency);
     }
 
-    /// Counts settlements that one transaction committed. They started or were due at `since`.
+    /// Counts the settlements that one transaction committed. `started_at` is their actual or scheduled start.
     pub fn settled(&self, count: u64, since: Instant) {
         self.whole.iter().for_each(|whole| whole.settled(count, since));
         self.settlements.fetch_add(count, Ordering::Relaxed);
@@ -109,12 +111,12 @@ impl Meter {
         self.count(Instant::now(), |counts| counts.refused += 1);
     }
 
-    /// Counts settlements that were due at this time.
+    /// Counts settlements that were scheduled to start at `due`.
     pub fn offer(&self, count: u64, due: Instant) {
         self.count(due, |counts| counts.offered += count);
     }
 
-    /// Counts settlements that were due at this time but could not start.
+    /// Counts settlements that were scheduled for `due` but could not start.
     pub fn push_back(&self, count: u64, due: Instant) {
         self.count(due, |counts| counts.pushed_back += count);
     }
@@ -125,7 +127,7 @@ impl Meter {
         percentiles(&self.lock().whole.settlement_latency)
     }
 
-    /// The latency of the settlements that ended in each period of this many seconds.
+    /// Returns the settlement latencies for each period of `period_seconds`, grouped by completion time.
     #[must_use]
     pub fn settlement_latencies(&self, period: usize) -> Vec<Latency> {
         let merged = |seconds: &[Counts]| {
@@ -136,7 +138,7 @@ impl Meter {
         self.lock().seconds.chunks(period.max(1)).map(merged).collect()
     }
 
-    /// Adds the measurements to a report. They cover this many seconds.
+    /// Writes the measurements into `report`. `seconds` is the measured duration, from which rates are computed.
     pub fn fill(&self, report: &mut Report, seconds: f64) {
         let measured = self.lock();
         let counts = &measured.whole;
@@ -188,7 +190,7 @@ impl Meter {
         self.lock().seconds.iter().map(Counts::metrics).collect()
     }
 
-    /// The second of the window that this time falls into; `None` if it is outside.
+    /// Returns the index of the window's second that contains `at`, or `None` if `at` is outside the window.
     fn second(&self, at: Instant) -> Option<usize> {
         let window =
             self.window.get().copied().unwrap_or(MeasuredInterval { begin: self.created, length: Duration::MAX });
@@ -196,7 +198,8 @@ impl Meter {
         if offset < window.length { usize::try_from(offset.as_secs()).ok() } else { None }
     }
 
-    /// Adds to the whole run and to the second that this time falls into, unless it is outside the window.
+    /// Applies `add` to the run's totals and to the counts of the second that contains `at`, unless `at` is outside the
+    /// window.
     fn count(&self, at: Instant, add: impl Fn(&mut Counts)) {
         if let Some(second) = self.second(at) {
             let mut measured = self.lock();
@@ -205,8 +208,8 @@ impl Meter {
         }
     }
 
-    /// Records the latency of something that started or was due at `since` and ends now. The whole run includes it if it started
-    /// inside the window; a second includes it if it ended in that second.
+    /// Records the latency of an operation from `started_at` until now. The run's histogram includes operations that
+    /// started inside the window. A per-second histogram includes operations that completed in that second.
     fn time(&self, since: Instant, histogram: impl Fn(&mut Counts) -> &mut Histogram<u64>) {
         let now = Instant::now();
         let micros = now.saturating_duration_since(since).as_micros();
@@ -285,10 +288,10 @@ mod tests {
         meter.measure(begin, WINDOW);
         let before = Instant::now();
         tokio::time::advance(Duration::from_millis(1_500)).await;
-        meter.settled(2, before); // ended inside, started before: counts, but has no latency
-        meter.settled(3, begin); // 500 ms
+        meter.settled(2, before); // Started before the window and completed inside it: counted, but no latency is recorded.
+        meter.settled(3, begin); // A latency of 500 ms.
         tokio::time::advance(WINDOW).await;
-        meter.settled(4, begin); // ended after, started inside: 3.5 s, but does not count
+        meter.settled(4, begin); // Started inside the window and completed after it: a latency of 3.5 s is recorded, but no count.
         meter.settled(5, Instant::now());
         let mut report = Report::default();
         meter.fill(&mut report, WINDOW.as_secs_f64());

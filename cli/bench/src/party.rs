@@ -6,7 +6,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::view::{LiveOutput, Place};
 use ledger::{AssetType, Contract, Origin, OutcomeRecord, Party};
 
-/// The key of the party with this name in this run.
+/// Derives a party's key from the run id and the party's name.
 #[must_use]
 pub fn key_of(run: u64, name: &str) -> Key {
     let mut hasher = blake3::Hasher::new_derive_key("seriatim workload party");

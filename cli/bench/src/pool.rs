@@ -1,6 +1,6 @@
 //! Matches arrivals with workers: a bounded set of workers, and a queue of arrivals that none of them could serve yet.
 //!
-//! Invariant: every arrival has started, is waiting, or was given up. None is dropped silently.
+//! Invariant: every arrival has started, is waiting, or has timed out. No arrival is dropped silently.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,12 +22,12 @@ impl<W> Pool<W> {
         Self { idle: workers.into_iter().collect(), waiting: VecDeque::new(), wait_max }
     }
 
-    /// Adds an arrival that is due at this time. Arrivals have to be added in the order of their times.
+    /// Queues an arrival that is scheduled for `due`. Arrivals must be queued in chronological order.
     pub fn arrive(&mut self, due: Instant) {
         self.waiting.push_back(due);
     }
 
-    /// Returns a worker that is idle again.
+    /// Puts a worker back into the idle queue.
     pub fn release(&mut self, worker: W) {
         self.idle.push_back(worker);
     }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// An event in the life of a pool.
+    /// An operation that the property test applies to a pool.
     #[derive(Debug, Clone, Copy)]
     enum PoolStep {
         Arrive,

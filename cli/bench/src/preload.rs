@@ -1,4 +1,5 @@
-//! Fills a ledger with live outputs before a measurement: positions of one asset, spread over many parties.
+//! Fills a ledger with unspent outputs before a measurement. The outputs are positions of one asset, spread over many
+//! parties.
 
 use client::{Client, Outcome, SignedTransaction, Submitter, SubmitterOptions};
 use futures::StreamExt;
@@ -8,17 +9,19 @@ use ledger::{AssetType, Party, Quantity, TransactionId};
 use crate::party::key_of;
 use crate::trade::TradeFault;
 
-/// Outputs per transaction. That makes about 100 KiB, so a bundle of 4 MiB holds about 40 of them.
+/// The number of outputs per preload transaction. Each transaction is then about 100 KiB, so a 4 MiB bundle holds about
+/// 40.
 const OUTPUTS: u64 = 1_000;
-/// The parties that own the outputs: enough that no owner stands out, and few enough that their keys are made quickly.
+/// The number of parties that own the outputs: enough to spread ownership evenly, and few enough to derive their keys
+/// quickly.
 const PARTIES: u64 = 10_000;
-/// The most open transactions: two bundles.
+/// The maximum number of transactions in flight, which fills about two bundles.
 const OPEN_MAX: usize = 64;
 
-/// The issued quantities.
+/// The transactions and the asset supply that preloading created.
 #[derive(Debug)]
 pub struct Preloaded {
-    /// All transactions that issued it.
+    /// The ids of the committed issuance transactions.
     pub acknowledged: Vec<TransactionId>,
     /// The asset and its supply.
     pub supply: (AssetType, Quantity),
@@ -27,10 +30,10 @@ pub struct Preloaded {
 /// Issues `outputs` positions of one unit each. Calls `progress` with the number issued so far.
 ///
 /// # Errors
-/// If the ledger does not accept them.
+/// If the ledger does not commit an issuance.
 ///
 /// # Panics
-/// Never: the symbol is valid.
+/// Does not panic, because the asset symbol is a valid constant.
 pub async fn preload(
     client: &Client,
     run: u64,
@@ -75,7 +78,7 @@ async fn issue(
 ) -> Result<(TransactionId, u64), TradeFault> {
     let id = transaction.id();
     let mut outcome = submitter.submit(transaction).await;
-    // this ends, because a transaction has a definite outcome once its validity is over
+    // The loop terminates, because a transaction has a definite outcome once its validity period is over.
     while let Outcome::Unknown { token, .. } = outcome {
         outcome = client.resolve(&token).await;
     }

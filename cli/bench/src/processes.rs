@@ -1,4 +1,4 @@
-//! The resources that processes of this machine use: processor time and memory once a second, and disk space at the end.
+//! Measures the resource usage of local processes: CPU time and memory once a second, and disk space at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -15,25 +15,25 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Unit of the blocks that a file occupies, in bytes (stat(2)).
 const BLOCK_BYTES: u64 = 512;
 
-/// The role of nodes.
+/// The role under which node processes are reported.
 pub const NODES: &str = "nodes";
-/// The role of validators.
+/// The role under which validator processes are reported.
 pub const VALIDATORS: &str = "validators";
-/// The role of provers.
+/// The role under which prover processes are reported.
 pub const PROVERS: &str = "provers";
 /// The role and the name of the process that generates the load.
 pub const LOAD_GENERATOR: &str = "load generator";
 
-/// A process to be watched.
+/// A process whose resource usage is measured.
 #[derive(Debug, Clone)]
 pub struct Watched {
-    /// Its name, for people.
+    /// The process's display name.
     pub name: String,
-    /// Its role. The figures of processes with the same role are added up.
+    /// The process's role. Measurements of processes with the same role are added up.
     pub role: &'static str,
-    /// Its process id.
+    /// The operating system's process id.
     pub pid: u32,
-    /// Its data directory, if it has one.
+    /// The process's data directory, if it has one.
     pub data: Option<PathBuf>,
 }
 
@@ -45,7 +45,7 @@ impl Watched {
     }
 }
 
-/// Samples the processes from `begin` for `length`. A process that has ended has no further samples.
+/// Samples the processes from `begin` for `duration`. A process that has exited gets no further samples.
 pub async fn sample(watched: &[Watched], begin: Instant, length: Duration) -> Vec<ProcessMetrics> {
     let mut metrics: Vec<ProcessMetrics> = watched
         .iter()
@@ -72,7 +72,7 @@ pub async fn sample(watched: &[Watched], begin: Instant, length: Duration) -> Ve
     }
 }
 
-/// Processor time in seconds and resident memory in bytes; `None` if the process has ended.
+/// Returns a process's CPU time in seconds and resident memory in bytes, or `None` if the process has exited.
 #[must_use]
 pub fn usage(pid: u32) -> Option<(f64, u64)> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;

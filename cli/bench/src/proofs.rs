@@ -1,5 +1,5 @@
-//! How well the provers kept up, and whether their attestations hold. Attestations are timed as they arrive. At the end, all
-//! of them are verified against the evidence, without a solver.
+//! Measures prover lag and verifies the attestations. Attestations are timed as they arrive. At the end, all of them
+//! are verified against the evidence, without a solver.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,8 @@ use crate::report::{Latency, ProofMetrics, Report, number};
 /// How long the provers may take to reach the last batch after the load has stopped.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// When attestations arrived, by their last batch. If several provers attest it, the first one counts.
+/// The arrival time of attestations, keyed by their last batch. If several provers attest a batch, the first arrival is
+/// recorded.
 #[derive(Debug, Clone, Default)]
 pub struct AttestationTimes(Arc<Mutex<BTreeMap<u64, u64>>>);
 
@@ -37,7 +38,7 @@ impl AttestationTimes {
                     self.lock().entry(last_batch).or_insert_with(|| SystemClock.unix_millis());
                 }
             }
-            // the node is gone, so the next call uses another one
+            // The node is unavailable, so the next call uses another node.
             sleep(Duration::from_millis(100)).await;
         }
     }

@@ -1,4 +1,5 @@
-//! The report format of demo, bench and replay: what was done, how fast, and whether the end state is correct.
+//! The report format of the demo, benchmark and replay commands. A report covers the workload, its performance, and the
+//! audit of the final state.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ use crate::sustained::Sustained;
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Latency {
-    /// Half of all measurements are at most this long.
+    /// The median latency.
     pub p50: f64,
-    /// 95 % of all measurements are at most this long.
+    /// The 95th percentile latency.
     pub p95: f64,
-    /// 99 % of all measurements are at most this long.
+    /// The 99th percentile latency.
     pub p99: f64,
     /// The longest single measurement.
     pub max: f64,
@@ -23,15 +24,17 @@ pub struct Latency {
 /// The load that an open loop offered during the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Offered {
-    /// Settlements that were due.
+    /// The number of settlements that were scheduled to start.
     pub settlements: u64,
-    /// Settlements per second that were due.
+    /// The scheduled rate, in settlements per second.
     pub settlements_per_second: f64,
-    /// Due settlements that could not start: no pair of parties was idle in time, or no node accepted the first transaction.
+    /// Scheduled settlements that could not start, because no pair of parties became idle in time or no node accepted
+    /// the first transaction.
     pub pushed_back: u64,
 }
 
-/// One second of the measurement. Counts and latencies are of what ended in it, and offers of what was due in it.
+/// The metrics of one second of a run. Counts and latencies cover operations that completed in that second, and the
+/// offered load covers settlements that were scheduled in it.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct SecondMetrics {
     /// Settlements that committed.
@@ -40,9 +43,9 @@ pub struct SecondMetrics {
     pub transactions: u64,
     /// Transactions that no node accepted.
     pub refused: u64,
-    /// Settlements that were due; zero in a closed loop.
+    /// The number of settlements scheduled for this second, which is zero in a closed loop.
     pub offered: u64,
-    /// Due settlements that could not start.
+    /// The number of scheduled settlements that could not start.
     pub pushed_back: u64,
     /// Latency of the settlements.
     pub settlement_latency_ms: Latency,
@@ -53,9 +56,9 @@ pub struct SecondMetrics {
 /// The resources that the processes used during the measurement.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct Resources {
-    /// Processor time by process, in seconds.
+    /// CPU time by process, in seconds.
     pub cpu_seconds: BTreeMap<String, f64>,
-    /// Processor time of all processes of a role, in microseconds per committed transaction.
+    /// CPU time of all processes of a role, in microseconds per committed transaction.
     pub cpu_micros_per_transaction: BTreeMap<String, f64>,
     /// Largest resident memory by process, in bytes.
     pub rss_peak_bytes: BTreeMap<String, u64>,
@@ -63,34 +66,34 @@ pub struct Resources {
     pub disk_bytes: BTreeMap<String, u64>,
 }
 
-/// The samples of one process.
+/// The CPU and memory samples of one process.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ProcessMetrics {
     /// The name by which reports list the process.
     pub name: String,
-    /// The role under which its figures are added up.
+    /// The role under which the process's measurements are added up.
     pub role: String,
-    /// Samples, a second apart.
+    /// Resource usage samples, taken once a second.
     pub samples: Vec<ProcessSample>,
 }
 
-/// The resources that a process had used up to one moment.
+/// The resource usage of a process at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct ProcessSample {
-    /// Time since the measured part began, in seconds.
+    /// Time since the measurement started, in seconds.
     pub seconds: f64,
-    /// Processor time since the measured part began, in seconds: 1 per second is one busy processor.
+    /// CPU time since the measurement started, in seconds. One fully busy core adds 1 per second.
     pub cpu_seconds: f64,
     /// Resident memory, in bytes.
     pub rss_bytes: u64,
 }
 
-/// The proofs of a run. The keys are stable.
+/// The provers' metrics for a run. The JSON keys are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct ProofMetrics {
     /// Batches that enough provers proved. Each was verified against its evidence.
     pub attested_batches: u64,
-    /// Transactions in them.
+    /// The number of transactions in the attested batches.
     pub attested_transactions: u64,
     /// Attestations with the verdict "refuted".
     pub refuted: u64,
@@ -100,11 +103,11 @@ pub struct ProofMetrics {
     pub attestation_lag_ms: Latency,
     /// How many batches the ledger was ahead when the attestation arrived.
     pub attestation_lag_batches: Latency,
-    /// Windows whose pattern had been proved before.
+    /// The number of proof obligations whose pattern was already proved.
     pub pattern_hits: u64,
-    /// Windows whose pattern had to be proved.
+    /// The number of proof obligations whose pattern had to be proved for the first time.
     pub pattern_misses: u64,
-    /// Transactions per second of the provers' working time: the most that one prover could prove.
+    /// Transactions proved per second of prover working time, which is the maximum throughput of one prover.
     pub proved_transactions_per_second: f64,
 }
 
@@ -113,9 +116,9 @@ pub struct ProofMetrics {
 pub struct GraphShape {
     /// Transactions of the block, including the coinbase.
     pub transactions: usize,
-    /// Their inputs, except that of the coinbase.
+    /// The number of inputs of the block's transactions, excluding the coinbase.
     pub inputs: usize,
-    /// The number of outputs that these transactions create.
+    /// The number of outputs that the block's transactions create.
     pub outputs: usize,
     /// Inputs that spend an output of the same block.
     pub in_block_spends: usize,
@@ -123,7 +126,7 @@ pub struct GraphShape {
     pub depth: usize,
     /// The most transactions that can run in parallel, because they are on the same level of the graph.
     pub width: usize,
-    /// Outputs with a value of zero, which are left out.
+    /// The number of zero-value outputs, which the replay omits.
     pub outputs_without_value: usize,
     /// Transactions on this ledger that replay the block.
     pub ledger_transactions: usize,
@@ -131,7 +134,7 @@ pub struct GraphShape {
     pub funding_transactions: usize,
 }
 
-/// The report of a run. The keys are stable.
+/// The report of a run. The JSON keys are stable.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct Report {
     /// The name of the workload.
@@ -146,33 +149,34 @@ pub struct Report {
     pub transactions_committed: u64,
     /// Transactions that committed, per second.
     pub transactions_per_second: f64,
-    /// From building the first transaction (in an open loop: from when it was due) to the outcome of the settling transaction.
+    /// The time from building a settlement's first transaction, or from its scheduled start in an open loop, to the
+    /// outcome of the settling transaction.
     pub settlement_latency_ms: Latency,
-    /// From submitting a transaction to its outcome.
+    /// The time from submitting a transaction to receiving its outcome.
     pub transaction_latency_ms: Latency,
-    /// Rejections by number and name.
+    /// Counts of rejected transactions, keyed by error code and name.
     pub rejected: BTreeMap<String, u64>,
-    /// Transactions that no node accepted, so nothing of them happened.
+    /// Transactions that no node accepted, and that therefore had no effect.
     pub refused: u64,
     /// Transactions whose outcome was still unknown at the end.
     pub unknown: u64,
-    /// Acknowledged transactions that a node does not have as committed.
+    /// Acknowledged transactions that are not committed in some node's history.
     pub lost: u64,
     /// Allocations of the run that a node still has at the end. Their funds are locked until they expire.
     pub locked: u64,
     /// Whether all nodes ended with the same head, and each node's history leads to it.
     pub heads_agree: bool,
-    /// Whether every asset's live outputs add up to its supply, on every node.
+    /// Whether every asset's unspent outputs add up to its supply, on every node.
     pub conserved: bool,
     /// Receipts that were verified offline. Each is signed by a majority of the nodes.
     pub receipts_verified: u64,
-    /// Nodes that took part.
+    /// The number of nodes in the cluster.
     pub nodes: u64,
-    /// Validators that took part.
+    /// The number of validators in the cluster.
     pub validators: u64,
     /// The faults that were injected into the cluster during the run.
     pub faults: Vec<String>,
-    /// Everything that went wrong, in words; empty for a good run.
+    /// A description of each problem found. Empty if the run passed.
     pub problems: Vec<String>,
     /// The load that an open loop offered.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -180,9 +184,10 @@ pub struct Report {
     /// The flags that the load was started with, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-    /// Whether the end state was not audited. Then the fields about losses, heads and supply mean nothing.
+    /// Whether the audit of the final state was skipped. If so, `lost`, `locked`, `heads_agree` and `conserved` are
+    /// meaningless.
     pub audit_skipped: bool,
-    /// Whether the quick build measured this, which is slower than a release.
+    /// Whether the run used the quick build, which is slower than a release build.
     pub quick_build: bool,
     /// The resources that the processes of this machine used.
     #[serde(flatten)]
@@ -190,28 +195,28 @@ pub struct Report {
     /// How the end of a long run compares with its beginning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sustained: Option<Sustained>,
-    /// The time by pipeline stage, and the bottleneck, of each minute.
+    /// For each minute, the time spent in each pipeline stage and the bottleneck.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<StageMinute>,
-    /// The figures of each second.
+    /// Counts and latencies for each second of the run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<SecondMetrics>,
     /// The samples of each process, one per second.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub processes: Vec<ProcessMetrics>,
-    /// Figures of a replayed block.
+    /// The dependency graph statistics of the replayed block, if the workload replays one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub graph: Option<GraphShape>,
-    /// Figures about proofs, if provers took part.
+    /// The provers' metrics, if the cluster had provers.
     #[serde(flatten)]
     pub proofs: Option<ProofMetrics>,
-    /// The single runs, if this report sums up several.
+    /// The individual runs, if this report summarises several.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<Report>,
 }
 
 impl Report {
-    /// Whether no outcome is unknown, and nothing was found lost, locked, unbalanced or contradictory.
+    /// Whether the run passed: all outcomes are known, no problem was reported, and the audit passed or was skipped.
     #[must_use]
     pub fn is_good(&self) -> bool {
         let sound = self.audit_skipped || (self.lost == 0 && self.locked == 0 && self.heads_agree && self.conserved);
@@ -221,7 +226,7 @@ impl Report {
     /// The report as JSON.
     ///
     /// # Panics
-    /// Never: everything in the report can be written as JSON.
+    /// Does not panic, because every field can be serialised as JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("numbers, texts and maps of them are JSON")
@@ -236,13 +241,14 @@ pub fn number(count: u64) -> f64 {
     f64::from(u32::from_be_bytes([a, b, c, d])) * 4_294_967_296.0 + f64::from(u32::from_be_bytes([e, f, g, h]))
 }
 
-/// As [`number`], for the number of things in memory.
+/// Converts a `usize` count to a floating-point number. Exact up to 2^53.
 #[must_use]
 pub fn count(things: usize) -> f64 {
     number(u64::try_from(things).unwrap_or(u64::MAX))
 }
 
-/// The whole part of a number between zero and 10^15. `Duration` converts it, because that is checked, unlike a cast.
+/// Clamps a number to the range from 0 to 10^15, and truncates it to an integer. The conversion uses `Duration`
+/// because, unlike a cast, that is checked.
 #[must_use]
 pub fn whole(number: f64) -> u64 {
     std::time::Duration::from_secs_f64(number.clamp(0.0, 1e15)).as_secs()

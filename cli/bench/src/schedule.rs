@@ -1,4 +1,4 @@
-//! When settlements are due in an open loop: at a fixed rate, however slow the ledger is.
+//! The arrival schedule of an open loop, which starts settlements at a fixed rate regardless of the ledger's speed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// This many settlements per second, with this many in each arrival. `None` if either is zero.
+    /// Creates a schedule with the given rate and number of settlements per arrival. Returns `None` if either is zero.
     #[must_use]
     pub const fn new(settlements_per_second: u32, settlements_per_arrival: u16) -> Option<Self> {
         if settlements_per_second == 0 || settlements_per_arrival == 0 {

@@ -53,7 +53,8 @@ pub(crate) struct PartyKeys {
 }
 
 impl PartyKeys {
-    /// The keys of the party with this name in this run. With an algorithm, call [`set_policies`] before signing.
+    /// Derives a party's keys from the run id and the party's name. If `algorithm` is set, call [`set_policies`] before
+    /// signing.
     pub(crate) fn new(run: u64, name: &str, algorithm: Option<Algorithm>) -> Self {
         let founding = key_of(run, name);
         let policy = algorithm.map(|algorithm| {
@@ -74,7 +75,7 @@ impl PartyKeys {
     pub(crate) fn sign(&self, prepared: Prepared) -> Result<Prepared, SignatureFault> {
         let Some((id, officers)) = &self.policy else { return prepared.sign(&self.founding) };
         let message = prepared.policy_message(&self.party(), id);
-        // verifying these signatures would cost the load generator as much CPU time as all validators use
+        // Skip verifying these signatures, which would cost the load generator as much CPU time as all validators use.
         let signatures =
             officers.iter().take(THRESHOLD.into()).map(|key| (key.public_key(), key.sign(&message))).collect();
         Ok(prepared.with_verified(self.party(), Authorization::Policy { id: *id, signatures }))

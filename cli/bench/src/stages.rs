@@ -6,16 +6,16 @@ use serde::Serialize;
 
 use crate::report::{Report, SecondMetrics, count, number};
 
-/// The length of a period, in seconds.
+/// The length of each period for which stage times are reported, in seconds.
 pub const PERIOD_SECONDS: usize = 60;
-/// The CPU time of a process that belongs to no stage, such as that of HTTP/2.
+/// The label for CPU time that belongs to no pipeline stage, such as HTTP/2 processing.
 const OTHER: &str = "other";
-/// The stages that handle one thing at a time, and that every commit or proof passes through.
+/// The serial pipeline stages, which process one item at a time, and which every commit or proof goes through.
 const SERIAL: [&str; 2] = ["log_write", "apply"];
 /// A resource that is busy for this share of the time is saturated.
 const SATURATED: f64 = 0.85;
 
-/// The times of one stage of one process.
+/// The CPU time and wait time of one pipeline stage in one process.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct StageTimes {
     /// CPU time.
@@ -27,20 +27,21 @@ pub struct StageTimes {
 /// Times by process and stage. A process is named by its role and a number, as in `node 1`.
 pub type StageSample = BTreeMap<String, BTreeMap<String, StageTimes>>;
 
-/// One minute of a run, or what remains of it.
+/// The pipeline stage times for one minute of a run. The last period may be shorter.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct StageMinute {
-    /// Its length.
+    /// The length of the period, in seconds.
     pub seconds: f64,
     /// Transactions that committed.
     pub transactions: u64,
-    /// What limited the throughput, in words.
+    /// A description of the resource or stage that limited the throughput.
     pub bottleneck: String,
-    /// The processes whose metrics could be read at both ends.
+    /// The stage times of the processes whose metrics could be read at both the start and the end of the period.
     pub processes: StageSample,
 }
 
-/// Reads the totals from the metrics of a process. `None` if it does not export them.
+/// Parses the cumulative stage times from a process's Prometheus metrics. Returns `None` if the process does not export
+/// them.
 #[must_use]
 pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
     let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
@@ -55,7 +56,8 @@ pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
     Some(stages)
 }
 
-/// The minutes of a run on a machine with this many cores, from samples at their boundaries.
+/// Computes the stage times and the bottleneck of each minute from samples taken at minute boundaries. `cores` is the
+/// machine's CPU count.
 #[must_use]
 pub fn minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<StageMinute> {
     let local_cpu_at = |second: usize| -> f64 {
@@ -100,7 +102,8 @@ fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTim
     sample.iter().flat_map(|(name, stages)| stages.iter().map(|(stage, times)| (name.as_str(), stage.as_str(), *times)))
 }
 
-/// A pause keeps no stage busy. One second without a commit can be an effect of a low rate.
+/// Describes the longest stall without commits, which the stage times cannot show. A stall of one second is ignored,
+/// because a low rate can cause it.
 fn pause(timeline: &[SecondMetrics]) -> Option<String> {
     let is_closed_loop = timeline.iter().all(|second| second.offered == 0);
     let runs = timeline.split(|second| second.transactions > 0 || (second.offered == 0 && !is_closed_loop));

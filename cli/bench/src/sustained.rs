@@ -1,7 +1,7 @@
-//! Whether a long run ends as fast as it began.
+//! Measures whether throughput is sustained from the start of a long run to its end.
 //!
-//! A shared machine changes its speed within minutes. The load generator does the same work for every transaction, whatever the
-//! ledger holds, so its processor time per transaction shows by how much.
+//! The speed of a shared machine varies within minutes. The load generator does the same work for every transaction,
+//! regardless of the ledger's size, so its CPU time per transaction is used to correct for that variation.
 
 use std::ops::Range;
 
@@ -10,26 +10,27 @@ use serde::Serialize;
 use crate::processes::LOAD_GENERATOR;
 use crate::report::{ProcessSample, Report, SecondMetrics, count, number};
 
-/// The length of the beginning, in seconds.
+/// The length of the baseline period at the start of the run, in seconds.
 const FIRST_SECONDS: usize = 60;
-/// The length of the end, in seconds: enough for several flushes and merges.
+/// The length of the final period of the run, in seconds. It is long enough for several flushes and compactions.
 const LAST_SECONDS: usize = 180;
 
-/// The first minute of a run, and its last three.
+/// A comparison of the throughput in the first minute of a run and in its last three minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Sustained {
     /// Settlements per second in the first minute.
     pub first_settlements_per_second: f64,
     /// Settlements per second in the last three minutes.
     pub last_settlements_per_second: f64,
-    /// The second as a share of the first, corrected by the load generator's processor time per transaction.
+    /// The ratio of the final rate to the initial rate, corrected by the load generator's CPU time per transaction.
     pub corrected_share: f64,
-    /// The same share for the slowest whole minute.
+    /// The corrected ratio of the slowest full minute's rate to the initial rate.
     pub lowest_minute_share: f64,
 }
 
 impl Sustained {
-    /// `None` for a run of less than four minutes, or if nothing settled in one of the two periods.
+    /// Compares the start and the end of a run. Returns `None` if the run is shorter than four minutes, or if nothing
+    /// settled in one of the two periods.
     #[must_use]
     pub fn of(report: &Report) -> Option<Self> {
         let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR)?.samples;
@@ -52,7 +53,7 @@ impl Sustained {
 struct Period {
     /// Settlements per second.
     rate: f64,
-    /// Of the load generator, in seconds.
+    /// The load generator's CPU time per transaction, in seconds.
     cpu_per_transaction: f64,
 }
 
@@ -73,7 +74,8 @@ mod tests {
     use super::*;
     use crate::report::{ProcessMetrics, whole};
 
-    /// A run whose first minute has 100 settlements a second, for each of which the load generator needs a millisecond.
+    /// Builds a report whose first minute has 100 settlements per second, each costing the load generator 1 ms of CPU
+    /// time.
     fn run(seconds: usize, later_rate: u64, later_millis: f64) -> Report {
         let (mut report, mut cpu_seconds) = (Report::default(), 0.0);
         let mut samples = vec![ProcessSample { seconds: 0.01, cpu_seconds, rss_bytes: 0 }];

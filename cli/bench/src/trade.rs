@@ -1,7 +1,7 @@
-//! Settlements between many pairs of parties. Each pair settles one after another, and all pairs at the same time.
+//! Runs settlements between many pairs of parties. Each pair settles sequentially, and all pairs run concurrently.
 //!
-//! A settlement takes one transaction or two ([`Steps`]). The roles change with every settlement, and each transaction merges its
-//! signers' positions. So the number of live outputs stays the same, however long the load runs.
+//! A settlement takes one transaction or two ([`SettlementSteps`]). The parties swap roles after every settlement, and
+//! each transaction merges its signers' positions, so the number of unspent outputs does not grow during a run.
 //!
 //! In a closed loop, each pair starts its next settlement as soon as the last one has ended. In an open loop, settlements are
 //! due at a fixed rate, and each is done by a pair that is idle.
@@ -28,17 +28,17 @@ use trade_context::{Pair, RETRY_TIMEOUT, TradeContext};
 
 /// How much of its own asset each party starts with.
 const INITIAL_BALANCE: i128 = 1_000_000_000_000;
-/// Outputs of each transaction that issues assets.
+/// The number of outputs in each transaction that issues the initial balances.
 const ISSUE_OUTPUTS: usize = 200;
-/// The most problems that are reported. Often, many pairs stop for the same cause.
+/// The maximum number of problems to report, because many pairs often fail for the same reason.
 const PROBLEMS_MAX: usize = 20;
 
-/// How a pair settles.
+/// The number of transactions that a settlement takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Steps {
     /// Both parties sign one transaction. They are in one process, so exchanging the signatures takes no time.
     One,
-    /// The proposer locks what it pays. Then the counterparty accepts and settles.
+    /// The proposer locks its payment in one transaction, and the counterparty settles in a second.
     Two,
 }
 
@@ -47,15 +47,15 @@ pub enum Steps {
 pub struct TradeOptions {
     /// How many pairs trade at the same time, which is the number of open settlements.
     pub pairs: usize,
-    /// How they settle.
+    /// Whether each settlement takes one transaction or two.
     pub steps: Steps,
     /// Settlements per transaction.
     pub settlements_per_transaction: usize,
-    /// Whether one party is on one side of every settlement.
+    /// Whether the same party takes part in every settlement.
     pub hot: bool,
     /// If set, every trading party has a 2-of-3 policy with keys of this algorithm.
     pub policies: Option<Algorithm>,
-    /// The number of the run, from which its parties' keys are derived.
+    /// The run id, from which the parties' keys are derived.
     pub run: u64,
 }
 
@@ -65,16 +65,16 @@ pub enum TradeFault {
     /// No node accepted a transaction, so nothing happened.
     #[error("no node accepted the transaction: {0}")]
     Refused(Problem),
-    /// No node answered.
+    /// No node responded.
     #[error("{0}")]
     Problem(#[from] Problem),
-    /// A transaction cannot be built, which is a bug in this program.
+    /// A transaction could not be built, which is a bug in the load generator.
     #[error(transparent)]
     Build(#[from] BuildFault),
-    /// A transaction cannot be signed, which is a bug in this program.
+    /// A transaction could not be signed, which is a bug in the load generator.
     #[error(transparent)]
     Sign(#[from] SignatureFault),
-    /// The ledger rejected a transaction that it has to accept.
+    /// The ledger did not commit a transaction that should have been valid.
     #[error("{0} was not committed: {1}")]
     NotCommitted(&'static str, String),
 }
@@ -96,14 +96,15 @@ pub struct Traded {
     pub supply: Vec<(AssetType, Quantity)>,
     /// The number of transactions whose outcome is still unknown.
     pub unknown: u64,
-    /// Why single pairs stopped.
+    /// The errors that stopped individual pairs.
     pub problems: Vec<String>,
     /// How long the run took.
     pub elapsed: Duration,
 }
 
 impl TradeFault {
-    /// For a fault after the first of two transactions: a refusal is then more than that, because something has happened.
+    /// Converts a refusal of a settlement's second transaction into a general error. `Refused` would wrongly imply that
+    /// nothing happened, although the proposal has committed.
     fn halfway(self) -> Self {
         match self {
             Self::Refused(problem) => Self::Problem(problem),
@@ -119,7 +120,7 @@ impl Market {
     /// If the ledger does not accept the transactions.
     ///
     /// # Panics
-    /// Never: the numbers of a workload are small enough.
+    /// Does not panic, because the number of pairs always fits in an `i128`.
     pub async fn open(client: &Client, options: TradeOptions) -> Result<Self, TradeFault> {
         let issuers = [key_of(options.run, "issuer of cash"), key_of(options.run, "issuer of bonds")];
         let symbols = ["CASH", "BOND"];
@@ -165,7 +166,7 @@ impl Market {
         self.pairs.iter().flat_map(|pair| &pair.sides).map(|side| side.key.party()).collect()
     }
 
-    /// Closed loop: every pair settles again and again until `stop` is set.
+    /// Runs a closed loop, in which every pair settles repeatedly until `stop` is set.
     pub async fn trade(self, connections: &[Client], meter: Arc<Meter>, stop: Arc<AtomicBool>) -> Traded {
         let begun = Instant::now();
         let (trade_contexts, mut traded) = self.trade_contexts(connections, &meter);
@@ -192,8 +193,9 @@ impl Market {
         traded.finish(begun, &trade_contexts)
     }
 
-    /// Open loop: settlements are due by `schedule`, from `begin` for `length`, however slow the ledger is. Each is done by an
-    /// idle pair. Settlements that find none in time, or are refused, count as pushed back.
+    /// Runs an open loop, which starts settlements according to `schedule`, from `begin` for `duration`. Each
+    /// settlement uses an idle pair. A settlement counts as pushed back if no pair becomes idle in time or the nodes
+    /// refuse it.
     pub async fn trade_at(
         self,
         connections: &[Client],
@@ -207,7 +209,7 @@ impl Market {
         traded.finish(begin, &trade_contexts)
     }
 
-    /// Makes one context per connection, and the result to be filled in.
+    /// Creates one context per connection, and an empty summary.
     fn trade_contexts(&self, connections: &[Client], meter: &Arc<Meter>) -> (Vec<Arc<TradeContext>>, Traded) {
         let unknown = Arc::new(AtomicU64::new(0));
         let trade_context = |client: &Client| {

@@ -26,13 +26,13 @@ impl Certificates {
         let directory = directory.join(SUBDIRECTORY);
         let authority = Authority::open_or_make(&directory)?;
         let operator = authority.issue(Role::Operator, &[], VALIDITY, &directory, "operator")?;
-        // for client programs
+        // This certificate is for the user's client applications.
         authority.issue(Role::Client, &[], VALIDITY, &directory, "client")?;
         let identity = TlsIdentity::calling(operator.files.clone())?;
         Ok(Self { authority, operator, identity })
     }
 
-    /// Issues a certificate, and returns the arguments with which its process starts.
+    /// Issues a certificate for a process, and returns the TLS flags that the process needs to use it.
     pub(crate) fn arguments(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
         let directory = self.authority.certificate();
         let directory = directory.parent().unwrap_or(Path::new("."));

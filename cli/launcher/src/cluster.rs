@@ -1,4 +1,4 @@
-//! A running cluster: its start, its addresses, the faults that can be caused in it, and its stop.
+//! Starts and stops a local cluster, reports its addresses, and injects faults into it.
 
 mod arguments;
 mod formation;
@@ -44,7 +44,7 @@ pub struct LocalCluster {
     prover_keys: Vec<Party>,
     certificates: Option<Certificates>,
     ports: ReservedPorts,
-    /// Set if sites are emulated.
+    /// The relay that emulates the network between sites, if the cluster has several.
     relay: Option<Relay>,
     quotas: Vec<CpuQuota>,
 }
@@ -53,7 +53,7 @@ impl LocalCluster {
     /// Starts the processes, forms the cluster, and waits until every node is ready and uses all validators.
     ///
     /// # Errors
-    /// If a process cannot start or ends, or the cluster is not ready in time.
+    /// If a process fails to start or exits, or the cluster is not ready in time.
     pub async fn start(options: &LocalOptions) -> Result<Self, LocalFault> {
         Self::start_with(options, &ExtraArguments::default()).await
     }
@@ -61,7 +61,7 @@ impl LocalCluster {
     /// Starts a cluster whose processes get additional arguments.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// Fails in the same cases as [`Self::start`].
     pub async fn start_with(options: &LocalOptions, extra: &ExtraArguments) -> Result<Self, LocalFault> {
         Self::launch(options, extra, None).await
     }
@@ -70,7 +70,7 @@ impl LocalCluster {
     /// node 1 is the preferred leader.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// Fails in the same cases as [`Self::start`].
     pub async fn start_across(options: &LocalOptions, topology: &Topology) -> Result<Self, LocalFault> {
         if !topology.is_emulated() {
             return Self::start(options).await;
@@ -168,18 +168,18 @@ impl LocalCluster {
         ))
     }
 
-    /// The gRPC addresses of the nodes, by number.
+    /// The gRPC addresses of the nodes, in node id order.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    /// The number and the process id of each running node.
+    /// The node id and process id of each running node.
     pub fn node_process_ids(&self) -> impl Iterator<Item = (u64, u32)> {
         (1..).zip(&self.nodes).filter_map(|(node, process)| Some((node, process.child.as_ref()?.id())))
     }
 
-    /// The HTTP addresses of the nodes, by number.
+    /// The HTTP addresses of the nodes, in node id order.
     #[must_use]
     pub fn http_endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.http_address.clone()).collect()
@@ -242,7 +242,7 @@ impl LocalCluster {
     /// A client that uses all nodes.
     ///
     /// # Errors
-    /// Never for the addresses of a local cluster.
+    /// If an address is invalid, which does not happen for a local cluster.
     pub fn client(&self) -> Result<Client, LocalFault> {
         Ok(self.access().client().connect()?)
     }
@@ -274,8 +274,9 @@ impl LocalCluster {
         self.spawn_node(position)
     }
 
-    /// Starts an empty node with a new id at the address of a killed one. It still has to join. The old data is moved aside, because
-    /// deleting it would load the other nodes' disk, which a failed machine does not.
+    /// Starts an empty node with a new id at the address of a killed node. The new node still has to join the cluster.
+    /// The old data is moved rather than deleted, because deletion would put load on the shared disk that a real
+    /// machine failure would not.
     ///
     /// # Errors
     /// If the data cannot be moved, or the process cannot be started.
@@ -315,7 +316,8 @@ impl LocalCluster {
     /// # Errors
     /// If the directory cannot be removed.
     pub async fn stop(mut self) -> Result<(), LocalFault> {
-        // provers stop first, because they still attest what they have proved, and that needs running nodes. So does a desk
+        // Stop the provers and the desk first, because they need running nodes to shut down. Provers still submit their
+        // last attestations.
         stop_all(self.provers.iter_mut().chain(&mut self.desk)).await;
         stop_all(self.nodes.iter_mut().chain(&mut self.validators)).await;
         self.remove_temporary().map_err(io("removing the temporary directory"))

@@ -13,22 +13,22 @@ pub enum LocalFault {
         /// The error from the operating system.
         source: std::io::Error,
     },
-    /// A process ended unexpectedly.
+    /// A process exited unexpectedly.
     #[error("{name} exited ({status}); last lines of its log {log}:\n{tail}")]
     Exited {
         /// The name of the process.
         name: String,
-        /// Its exit status.
+        /// The process's exit status.
         status: String,
-        /// The path of its log.
+        /// The path of the process's log file.
         log: String,
-        /// The last lines of its log.
+        /// The last lines of the process's log.
         tail: String,
     },
     /// An operation did not finish in time.
     #[error("{0} did not complete within {1:?}; see the logs in {2}")]
     Timeout(&'static str, Duration, String),
-    /// The cluster cannot be set up as asked; the message says what to do.
+    /// The cluster cannot be set up as requested. The message gives the remedy.
     #[error("{0}")]
     Refused(String),
     /// The key of a validator or prover could not be read or written.

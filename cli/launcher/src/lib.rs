@@ -1,7 +1,7 @@
 //! Starts a local cluster of real processes, for `dev`, `demo`, `bench` and `replay`.
 //!
-//! Every node, validator and prover is a child process with its own ports and log file. A child stops when this process ends,
-//! because its standard input is a pipe from it (`--attached`).
+//! Every node, validator and prover is a child process with its own ports and log file. A child stops when the launcher
+//! exits, because the child's standard input is a pipe from the launcher (`--attached`).
 
 mod options;
 mod cluster;

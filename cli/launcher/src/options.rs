@@ -13,10 +13,10 @@ pub struct LocalOptions {
     pub provers: usize,
     /// The ledger's name.
     pub name: String,
-    /// Whether to secure all connections with a CA of the cluster's own.
+    /// Whether to secure all connections with TLS, using a CA that is generated for the cluster.
     pub tls: bool,
-    /// Whether to use the ports of the Compose files if they are free. Then commands find the cluster, and a later start uses the
-    /// same addresses.
+    /// Whether to use the default ports of the Compose files if they are free. Commands then find the cluster without
+    /// flags, and a restart uses the same addresses.
     pub usual_ports: bool,
     /// The directory for data and logs; `None` means a temporary one, which is removed at the end.
     pub directory: Option<PathBuf>,

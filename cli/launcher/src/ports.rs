@@ -1,8 +1,8 @@
 //! Chooses the ports of the processes, and reserves them against other local clusters.
 //!
-//! A TCP port is unused between the moment it is chosen and the moment a child process listens on it, and again while that process
-//! restarts. The launcher therefore binds the UDP port of the same number as a lock. The lock does not affect the child, applies to
-//! all users of the network namespace, and is released by the kernel even if the launcher is killed.
+//! A TCP port is unbound from the time it is chosen until a child process listens on it, and again while that process
+//! restarts. The launcher therefore binds the UDP port of the same number as a lock. The lock does not affect the
+//! child, applies to all users of the network namespace, and is released by the kernel even if the launcher is killed.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -14,8 +14,8 @@ use seams::{OsEntropy, next_u64};
 use crate::fault::{LocalFault, io};
 use crate::options::LocalOptions;
 
-/// The ports for processes. They are below the range from which the system assigns ports to outgoing connections, so that no
-/// connection takes a port while its process is down.
+/// The range from which random ports are chosen. It is below the ephemeral port range, so that no outgoing connection
+/// takes the port of a stopped process.
 const PORTS: Range<u16> = 18_000..32_000;
 /// How many ports are tried before the start fails.
 const PORT_TRIES_MAX: usize = 10_000;
@@ -65,7 +65,8 @@ pub(crate) fn usual_ports(options: &LocalOptions) -> Option<Vec<u16>> {
     processes.map(|(index, first)| u16::try_from(index).ok()?.checked_add(first)).collect()
 }
 
-/// The lock comes first, because probing the TCP port could make its owner's own `bind` fail.
+/// Locks a port by binding its UDP counterpart, then checks that the TCP port is free. The lock comes first, because
+/// probing another cluster's TCP port could make that cluster's `bind` fail.
 fn lock(port: u16) -> std::io::Result<UdpSocket> {
     let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;

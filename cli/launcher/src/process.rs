@@ -26,7 +26,8 @@ pub(crate) struct LocalProcess {
 
 pub(crate) fn spawn(program: &Path, process: &mut LocalProcess) -> Result<(), LocalFault> {
     let mut command = Command::new(program);
-    // keeps Ctrl-C in a terminal from reaching the child: this process stops its children in order
+    // A separate process group keeps Ctrl-C from reaching the child, so that the launcher can stop its children in
+    // order.
     command.args(&process.arguments).process_group(0);
     process.child = Some(ChildProcess::logged(&mut command, &process.log).map_err(io("starting a process"))?);
     Ok(())

@@ -1,18 +1,19 @@
-//! Finds the two programs: the product and the laboratory.
+//! Locates the `seriatim` binary and the test harness binary, `seriatim-lab`.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The name of the laboratory's program.
+/// The file name of the test harness binary.
 pub const LABORATORY: &str = "seriatim-lab";
-/// The name of the product's program.
+/// The file name of the main binary.
 pub const PRODUCT: &str = "seriatim";
-/// The variable with the product that the laboratory measures and attacks. By default, it is the one that started the laboratory.
+/// The environment variable that names the `seriatim` binary under test. It defaults to the binary that started the
+/// test harness.
 pub const PRODUCT_VARIABLE: &str = "SERIATIM_PROGRAM";
 
-/// Finds a program beside this one or on the `PATH`.
+/// Finds a binary in the current executable's directory or on the `PATH`.
 #[must_use]
 pub fn find(name: &str) -> Option<PathBuf> {
     let own = env::current_exe().ok().and_then(|own| own.canonicalize().ok());
@@ -22,10 +23,10 @@ pub fn find(name: &str) -> Option<PathBuf> {
     beside.into_iter().chain(on_path).map(|folder| folder.join(name)).find(|file| file.is_file())
 }
 
-/// The program that runs the processes of a local cluster.
+/// Returns the path of the binary that runs the processes of a local cluster.
 ///
 /// # Errors
-/// If this is the laboratory and it cannot find the product.
+/// If this process is the test harness and cannot find the `seriatim` binary.
 pub fn product() -> io::Result<PathBuf> {
     let own = env::current_exe()?;
     if own.file_name() != Some(OsStr::new(LABORATORY)) {

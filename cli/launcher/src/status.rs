@@ -14,13 +14,13 @@ pub(crate) const HEALTHY: &str = "healthy";
 /// The status of one node.
 #[derive(Debug, Clone)]
 pub struct NodeView {
-    /// The node's number, from 1.
+    /// The node id, starting at 1.
     pub node: u64,
-    /// The node's status; `None` if it does not answer.
+    /// The node's status, or `None` if the node does not respond.
     pub status: Option<wire::NodeStatus>,
 }
 
-/// The status of these nodes, numbered from 1.
+/// Fetches the status of each node. Node ids are assigned in address order, starting at 1.
 pub async fn status_of(nodes: &Access) -> Vec<NodeView> {
     let requests = nodes.addresses.iter().zip(1_u64..).map(|(address, node)| async move {
         let ask = async { connect_admin(nodes, address).await?.get_status(wire::GetStatusRequest {}).await.ok() };

@@ -357,7 +357,7 @@ fn batch_range(text: &str) -> Result<wire::BatchRange, &'static str> {
     }
 }
 
-/// How long something is kept; `None` means for ever.
+/// A retention period. `None` means indefinite retention.
 #[derive(Debug, Clone, Copy)]
 struct Retention(Option<Duration>);
 
@@ -371,7 +371,7 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
     if text == "everything" {
         return Ok(Retention(None));
     }
-    // a unit is required: a bare number might be meant as days, and pruned history is gone
+    // Require a unit, because a bare number might be meant as days, and pruned history cannot be recovered.
     let time =
         humantime::parse_duration(text.trim()).map_err(|fault| fault.to_string()).and_then(super::typed::bounded);
     time.map(|time| Retention(Some(time)))
@@ -436,7 +436,8 @@ impl PublicKeys {
 }
 
 impl AdminCommand {
-    /// What the command changes of the settings that governors decide, and where to prepare that.
+    /// Returns the command's `--prepare` options and its edit to the governed settings, or `None` if the command
+    /// changes no governed setting.
     fn settings_edit(&self) -> Result<Option<(&Preparation, SettingsEdit)>, Problem> {
         use SettingsEdit as Edit;
         let admit = |node: &u64, address: &String, key: &Option<Party>, replaces| Edit::AdmitNode {
@@ -516,7 +517,7 @@ impl AdminCommand {
 }
 
 impl AdminArguments {
-    /// Whether the command cleans up before a signal ends it.
+    /// Whether the command handles termination signals itself, in order to clean up before exiting.
     pub(super) const fn handles_signals(&self) -> bool {
         matches!(self.command, AdminCommand::Backup(_))
     }
@@ -557,15 +558,16 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     Ok(exit_code)
 }
 
-/// Why a command has no result.
+/// The error of a failed `admin` command.
 enum AdminFailure {
     Problem(Problem),
-    /// Its message says what to do, better than the catalogue.
+    /// An error whose message includes a remedy, so the error catalogue's generic advice is omitted.
     Explained(Problem),
     Backup(BackupFault),
 }
 
-/// The refusals of a change file explain themselves.
+/// Suppresses the error catalogue's generic advice for refusals and bad requests, whose messages already include a
+/// remedy.
 fn explained(problem: Problem) -> AdminFailure {
     if [ProblemKind::MembershipUnsafe, ProblemKind::BadRequest].contains(&problem.kind) {
         AdminFailure::Explained(problem)
@@ -576,7 +578,8 @@ fn explained(problem: Problem) -> AdminFailure {
 
 impl From<Problem> for AdminFailure {
     fn from(problem: Problem) -> Self {
-        // these refusals share their released code with unsafe membership changes, whose advice does not apply
+        // These refusals share their released error code with unsafe membership changes, but the advice for that code
+        // does not apply.
         let has_own_remedy =
             ["--prepare", "needs TLS", "waits for provers"].iter().any(|remedy| problem.message.contains(remedy));
         if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
@@ -763,8 +766,8 @@ async fn with_retries(
     }
 }
 
-/// Whether a retry of the promotion may succeed: the node lags, or leadership changes. It is safe, because promoting a voter
-/// changes nothing.
+/// Whether a failed promotion is worth retrying, because the node is lagging or the leader is changing. Retrying is
+/// safe, because promoting a voter has no effect.
 fn may_catch_up(problem: &Problem) -> bool {
     problem.kind == ProblemKind::MembershipUnsafe || may_recover(problem)
 }

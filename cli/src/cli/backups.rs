@@ -120,7 +120,8 @@ pub(super) struct BackupsRunArguments {
     endpoints: Endpoints,
 }
 
-/// A time with its unit. `--keep 30` must not mean seconds to somebody who thinks of days.
+/// Parses a duration of at least one second. A unit is required, so that `--keep 30` is not read as seconds when days
+/// were meant.
 fn period(text: &str) -> Result<Duration, String> {
     let period = typed::duration(text)?;
     if !text.contains(char::is_alphabetic) || period < Duration::from_secs(1) {
@@ -143,7 +144,7 @@ pub(super) fn log_retention(text: &str) -> Result<LogRetention, String> {
     retention(text).map(LogRetention::Period).map_err(|why| format!("{why}. To delete nothing, write `forever`"))
 }
 
-// The archive as a second source beside the nodes.
+// Options for reading pruned history from the archive, in addition to the nodes.
 #[derive(Debug, Args)]
 pub(super) struct ArchiveSource {
     /// Read the history that the nodes have pruned from this backup repository
@@ -162,7 +163,7 @@ impl ArchiveSource {
     }
 }
 
-/// Reduces a problem of the archive to its message, because the catalogue's advice is about nodes.
+/// Reduces an archive error to its message, because the error catalogue's advice applies only to nodes.
 pub(super) fn archive_failed(fault: anyhow::Error) -> anyhow::Error {
     let is_of_archive =
         |it: &&Problem| matches!(it.kind, ProblemKind::StorageFailed | ProblemKind::PositionUnavailable);
@@ -172,7 +173,8 @@ pub(super) fn archive_failed(fault: anyhow::Error) -> anyhow::Error {
     }
 }
 
-// Which backup of a repository to read. This is no doc comment, because that would replace the command's description.
+// Options that select a backup within a repository. This is not a doc comment, because clap would use that as the
+// command's description.
 #[derive(Debug, Args)]
 pub(super) struct RecoveryArguments {
     /// For a repository: the point in time to recover to, as a batch number or a time such as 2026-12-24T17:30:00Z
@@ -189,10 +191,11 @@ pub(super) struct RecoveryArguments {
 }
 
 impl RecoveryArguments {
-    /// Opens a plain backup, or the chosen one of a repository, which is then pinned.
+    /// Opens a plain backup, or opens and pins the selected snapshot of a repository.
     pub(super) async fn open(&self, place: &Path) -> Result<(Backup, SnapshotPin), BackupFault> {
         let location = place.to_string_lossy();
-        // the advice for an incomplete backup is to remove it, which must never be given for other directories
+        // Do not mistake an unrelated directory for an incomplete backup, because that error advises deleting the
+        // directory.
         let has_other_files = !place.join(MANIFEST).exists()
             && !place.join(FILES).exists()
             && place.read_dir().is_ok_and(|mut entries| entries.next().is_some());
@@ -240,7 +243,8 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Leaves its claim in `claim`, so that it is released however this ends.
+/// Runs the backup job. The writer claim is stored in `claim`, so that the caller can release it even after an error or
+/// cancellation.
 async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) -> anyhow::Result<ExitCode> {
     let BackupsRunArguments {
         place,
@@ -293,7 +297,7 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         let server = HttpServer::serve(http_listen, routes, None).await?;
         tracing::info!(repository = place.repository, encrypted = place.key_file.is_some(), http = %server.address(), "backing up");
         let reporter = Reporter { access, metrics: job.metrics(), contents: job.contents(), health: Some(health) };
-        // both run until the job fails, and either can be dropped at any time
+        // Both futures run until the job fails, and both are safe to cancel.
         let Err(fault) = tokio::select! {
             ended = job.run() => ended,
             never = reporter.run() => match never {},
@@ -341,7 +345,7 @@ fn monitor(
     ))
 }
 
-/// The log time of a head, as `--until` takes it.
+/// Formats a head's log time in the form that `--until` accepts.
 pub(super) fn time_of(head: &Head) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(head.log_time.unix_millis())).to_string()
 }
@@ -394,7 +398,7 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
         };
         let lacks = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
         let line = format!("log: {log}, kept {kept}{lacks}");
-        // scripts may count the lines for a repository that is not an archive
+        // Unless the repository is an archive, keep this line off standard output, because scripts may count the lines.
         if contents.is_archive {
             println!("{line}")
         } else {

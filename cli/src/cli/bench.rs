@@ -1,4 +1,5 @@
-//! `seriatim bench`: measures performance from outside. All commands except `load` and `relay` belong to the laboratory.
+//! `seriatim bench`: measures performance from a client's point of view. The test harness implements all subcommands
+//! except `load` and `relay`.
 
 pub mod run;
 pub mod load;
@@ -11,7 +12,8 @@ use std::process::ExitCode;
 use super::output;
 use crate::laboratory::{self, LaboratoryArguments};
 
-// Where a report is written. This is no doc comment, because that would replace the command's description.
+// Options for writing a benchmark report. This is not a doc comment, because clap would use that as the command's
+// description.
 #[expect(missing_docs, reason = "see above")]
 #[derive(Debug, clap::Args)]
 pub struct ReportArguments {
@@ -28,9 +30,6 @@ pub struct ReportArguments {
 
 impl ReportArguments {
     /// Writes the requested files.
-    ///
-    /// # Errors
-    /// If a file cannot be written.
     pub fn write(&self, json: &str, page: impl FnOnce() -> String) -> anyhow::Result<()> {
         let beside = || self.report.as_ref().map(|report| report.with_extension("html"));
         if let Some(file) = self.html.clone().or_else(beside) {
@@ -69,7 +68,7 @@ pub(crate) enum BenchCommand {
     Relay(relay::RelayArguments),
 }
 
-/// Says on standard error if this program is too slow to be measured.
+/// Warns on standard error if this binary is the quick build, which is too slow for benchmarks.
 pub fn warn_of_quick_build() {
     if bench::IS_QUICK_BUILD {
         eprintln!("{}", bench::QUICK_BUILD_NOTE);

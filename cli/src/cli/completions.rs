@@ -31,7 +31,7 @@ impl CompletionsArguments {
 
 pub(crate) fn run(arguments: &CompletionsArguments) -> anyhow::Result<ExitCode> {
     if laboratory::is_here() {
-        // the laboratory knows the options of its own commands
+        // Delegate to the test harness, which also knows the options of its own commands.
         return laboratory::run_there();
     }
     arguments.print(command_tree());

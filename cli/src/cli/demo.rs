@@ -82,7 +82,7 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     let mut stopping = std::pin::pin!(super::signals::asked_to_stop(false));
     let (cluster, trust, report) = tokio::select! {
         finished = Box::pin(demonstrate(&arguments)) => finished?,
-        // dropping the run removes its cluster
+        // Cancelling the demo stops and removes its cluster.
         () = &mut stopping => return Ok(super::signals::interrupted()),
     };
     output::report(&report, arguments.report.as_deref(), arguments.json)?;
@@ -159,7 +159,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     Ok((cluster, trust, report))
 }
 
-/// Prints further commands, with the program's path as the user typed it.
+/// Suggests commands to try next, with the binary's path as the user typed it.
 fn print_next() {
     let program = std::env::args().next().unwrap_or_else(|| launcher::programs::PRODUCT.to_owned());
     super::bench::warn_of_quick_build();
@@ -175,7 +175,7 @@ fn print_next() {
     }
 }
 
-/// Trades for `length`. Kills the leader after half of the time, and restarts it after three quarters.
+/// Trades for `duration`. Kills the leader halfway through, and restarts it after three quarters of the time.
 async fn trade_through_crash(
     cluster: &mut LocalCluster,
     market: Market,

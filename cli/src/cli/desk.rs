@@ -31,7 +31,8 @@ use super::role::{self, RoleArgs};
 const PORT: u16 = 7800;
 const DATA_DIR: &str = "data/desk";
 const STRATEGY: &str = "shards:4:200";
-/// How long the desk tries to reach a first node before it says that there is none. It goes on trying.
+/// How long the desk tries to reach any node before it reports that none is reachable. The desk keeps retrying
+/// afterwards.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Run a desk: a JSON API and web UI that holds a firm's keys and settles its trades.
@@ -260,7 +261,7 @@ impl DeskArgs {
             }
             std::future::pending::<anyhow::Result<()>>().await
         };
-        // a task of its own, so that requests which are under way at the stop still get their answers
+        // Run the desk in a separate task, so that requests in flight at shutdown still get their responses.
         let mut running = tokio::spawn(Arc::clone(&desk).run());
         let ended = tokio::select! {
             biased;

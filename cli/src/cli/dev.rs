@@ -114,13 +114,13 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
             "Starting across emulated sites, up to {rtt} ms apart, which takes longer. Clients and node 1, the preferred leader, are at site 1."
         );
     }
-    // already running while the cluster starts, because a user may interrupt that, too
+    // Listen for signals before starting the cluster, because the user may interrupt the start-up too.
     let mut stopping = tokio::spawn(super::signals::asked_to_stop(false));
     let mut cluster = tokio::select! {
         started = LocalCluster::start_across(&options, &arguments.topology) => started?,
         _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
     };
-    // a ledger that is kept may have been made private before
+    // A ledger in a persistent data directory may already be private from an earlier run.
     let auditor = match arguments.private || (options.tls && cluster.client()?.is_private().await?) {
         true => Some(cluster.make_private().await?),
         false => None,
@@ -134,7 +134,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let node_keys = node_keys(&cluster).await?;
     let trust = write_trust(&cluster).await?;
     let keys = arguments.example.then(|| example::prepare_keys(&cluster)).transpose()?;
-    // the cluster is of use without it
+    // A desk that fails to start is not fatal, because the cluster is useful without a desk.
     let desk = cluster.start_desk_with(keys.as_deref()).await;
     let desk =
         desk.inspect_err(|fault| eprintln!("The web UI is unavailable because the desk did not start: {fault}")).ok();
@@ -172,7 +172,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         if let Some(desk) = &desk {
             footer = format!("open {}\n", desk.page);
         }
-        // in a terminal, it stays the last line below the live view
+        // In a terminal, the web UI's URL is instead drawn as the last line, below the cluster view.
         if !(std::io::stdout().is_terminal() && std::io::stderr().is_terminal()) {
             print!("{}", std::mem::take(&mut footer));
         }
@@ -217,8 +217,8 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Scripts use the addresses as soon as they are printed. A process that does not become ready is only reported, because the nodes
-/// are useful without it.
+/// Waits until the desk and the provers are ready, because scripts use the addresses as soon as they are printed. A
+/// process that does not become ready only causes a warning, because the nodes are still useful.
 async fn wait_for_desk_and_provers(cluster: &LocalCluster, desk: Option<&LocalDesk>) {
     let access = cluster.access();
     let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
@@ -284,7 +284,8 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The start of the verification if the ledger has pruned its first batches: the newest copy that a prover kept.
+/// Returns the newest prover checkpoint from which verification can start, or `None` if the ledger still has its first
+/// batch.
 async fn replay_start(cluster: &LocalCluster, client: &Client) -> anyhow::Result<Option<Replay>> {
     let earliest = match client.evidence(1).await {
         Err(problem) if problem.kind == ProblemKind::PositionUnavailable => problem.earliest_batch.unwrap_or_default(),
@@ -314,7 +315,7 @@ async fn node_keys(cluster: &LocalCluster) -> anyhow::Result<Vec<Party>> {
     Ok(members.into_iter().filter(|member| member.voter).filter_map(|member| member.key).collect())
 }
 
-/// Prints how commands find this cluster if another process has the usual ports.
+/// Explains how to connect other commands to this cluster if the default ports were taken.
 fn print_endpoint_advice(cluster: &LocalCluster) {
     let endpoints = cluster.endpoints();
     if !endpoints.iter().any(|endpoint| LOCAL_NODES.contains(&endpoint.as_str())) {
@@ -326,7 +327,8 @@ fn print_endpoint_advice(cluster: &LocalCluster) {
     }
 }
 
-/// Writes a new trust file into the cluster's directory. Whoever starts the nodes knows their keys, so an earlier one is replaced.
+/// Writes a new trust file into the cluster's directory. Replacing an existing file is safe, because this process
+/// started the nodes and can trust their keys.
 pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustFile> {
     let trust = Trust::fetch(&cluster.client()?, None).await.context("creating the trust file")?;
     let path = cluster.directory().join(TRUST_FILE);
@@ -334,7 +336,8 @@ pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustF
     Ok(TrustFile::create(path, trust)?)
 }
 
-/// `auditor` has the flags of an auditor's certificate, if the ledger is private.
+/// Prints the trust file's path and a sample `verify` command. On a private ledger, `auditor` holds the TLS flags of an
+/// auditor's certificate.
 pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile, auditor: Option<String>) {
     let path = shell::path(file.path());
     println!(

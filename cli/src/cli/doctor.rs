@@ -5,7 +5,7 @@
 //!                                      the repository, the offline key, certificates ──┘
 //! ```
 //!
-//! Invariant: a check passes only on evidence. Whatever cannot be read is a finding.
+//! Invariant: a check passes only on positive evidence. Information that cannot be read is reported as a finding.
 
 mod state;
 mod checks;
@@ -105,7 +105,7 @@ async fn examine_with_key(
     let mut reader = RepositoryReader::of(directory);
     let (started, mut reported) = (Instant::now(), String::new());
     let checklist = loop {
-        // in this order, the repository has every batch that the nodes know to be stored
+        // Read the cluster first, so that the repository listing includes every batch that the nodes report as stored.
         let state = ClusterState::read(endpoints).await;
         let repository = reader.read().await;
         let checklist = state.map(|state| {

@@ -14,7 +14,7 @@ const HEADER: usize = 92;
 const RADIUS: usize = 11;
 /// Width of the legend.
 const LEGEND_WIDTH: usize = 760;
-/// The most components that are drawn; further ones are only counted.
+/// The maximum number of connected components to draw. Further components are only counted.
 const COMPONENTS_MAX: usize = 60;
 /// Width at which the next component starts a new row.
 const WIDTH: usize = 1_200;
@@ -30,7 +30,7 @@ struct Coordinates {
     y: usize,
 }
 
-/// Draws a graph with this title.
+/// Renders a dependency graph as SVG, with `name` in the title.
 pub fn svg(name: &str, graph: &Graph) -> String {
     let mut components: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (place, node) in graph.nodes.iter().enumerate() {
@@ -205,8 +205,8 @@ mod tests {
         TransactionId::from_bytes([u8::try_from(number).unwrap(); 32])
     }
 
-    /// Two chains that meet, two losers of a race, a transaction that references a grant, a separate pair, and two transactions
-    /// without conflicts.
+    /// Builds a sample graph with two chains that merge, two rejected double spends, a transaction that references a
+    /// grant, a separate pair, and two transactions without conflicts.
     fn contended() -> Graph {
         let levels = [0, 1, 2, 0, 1, 3, 1, 1, 0, 0, 1, 0, 0];
         let components = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3];
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(text.matches("<title>").count(), 11);
         assert!(text.contains("2 transactions without conflicts"));
         assert_eq!(text.matches("InputSpent, lost to").count(), 2);
-        // three in the legend, one per conflict, and three that mark the critical path
+        // Expect three paths in the legend, one per conflict, and three that mark the critical path.
         assert_eq!(text.matches("<path").count(), 3 + 11 + 3);
     }
 

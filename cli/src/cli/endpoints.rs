@@ -1,4 +1,4 @@
-//! The nodes that a command talks to: tried one after another until one answers, but only those of one ledger.
+//! Connects commands to nodes. Endpoints are tried in order until one responds, and nodes of other ledgers are skipped.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -25,26 +25,28 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a command waits for nodes that are starting or forming their cluster.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a command waits before it prints the reason.
+/// How long a command waits silently before it prints why it is waiting.
 pub(super) const QUIET_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Longer than a node takes for any request.
+/// The response timeout, which is longer than a node takes for any request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
-/// A node that is silent for twice this time during a request is considered dead.
+/// The HTTP/2 keep-alive interval and timeout. A node that is silent for twice this time during a request is considered
+/// dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// HTTP/2 window: how much a node may send before the command has read it. It allows about 900 MB/s at a round trip of 70 ms.
 const WINDOW_BYTES: u32 = 64 * 1024 * 1024;
-/// The window of a reader up to this rate, whose link the large window would flood for many seconds.
+/// The HTTP/2 window for readers that are limited to `SLOW_BYTES_PER_SECOND` or less. The large window would saturate
+/// their link for many seconds.
 const SLOW_WINDOW_BYTES: u32 = 256 * 1024;
 const SLOW_BYTES_PER_SECOND: u64 = 2_500_000;
 
-/// Where nodes on this machine listen: a single one, and those of `seriatim dev` and Compose.
+/// The default endpoints: a single local node, then the nodes of `seriatim dev` and Compose.
 pub(super) const LOCAL_NODES: [&str; 4] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
 
-/// A connection for an operator's requests.
+/// A gRPC client for a node's admin service.
 pub(crate) type AdminConnection = AdminClient<InterceptedService<Channel, Addressing>>;
 
-/// A connection for single requests that any client may make.
+/// A gRPC client for a node's public ledger service.
 pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, Addressing>>;
 
 /// A connection to one of a node's services.
@@ -64,14 +66,15 @@ impl ServiceConnection for LedgerConnection {
     }
 }
 
-/// Two services over one connection, and so of one node even behind a load balancer for TCP.
+/// Clients for two services that share one connection, so that both reach the same node even behind a TCP load
+/// balancer.
 impl<A: ServiceConnection, B: ServiceConnection> ServiceConnection for (A, B) {
     fn over(channel: Channel, addressing: Addressing) -> Self {
         (A::over(channel.clone(), addressing), B::over(channel, addressing))
     }
 }
 
-/// Names the ledger in every request, if it is known.
+/// A gRPC interceptor that adds the expected ledger's identity, if known, to every request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Addressing(Option<Addressee>);
 
@@ -84,7 +87,7 @@ impl Interceptor for Addressing {
     }
 }
 
-/// The nodes of a command that has no other use for the ledger's name.
+/// Endpoint options plus `--cluster`, for commands that use the ledger's name only to select nodes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NamedEndpoints {
     #[command(flatten)]
@@ -149,7 +152,7 @@ impl TlsArgs {
     /// The CA to trust, and the command's own certificate if there is one.
     ///
     /// # Errors
-    /// If a file is invalid, or an option is missing that another one needs; the message says what to do.
+    /// If a file is invalid, or a TLS option is used without another option that it requires.
     pub fn identity(&self) -> anyhow::Result<Option<TlsIdentity>> {
         let own = match (&self.tls_certificate, &self.tls_key) {
             (None, None) => None,
@@ -170,15 +173,15 @@ impl TlsArgs {
         self.tls_key.as_deref()
     }
 
-    /// Whether to secure the connections.
+    /// Whether TLS is enabled, which is the case if `--tls-ca` is set.
     pub(crate) const fn is_given(&self) -> bool {
         self.tls_ca.is_some()
     }
 
-    /// The CA to trust, without a certificate of the command's own.
+    /// Returns a TLS identity that trusts the CA but presents no client certificate.
     ///
     /// # Errors
-    /// If the file is invalid.
+    /// If the CA certificate file is invalid.
     pub(crate) fn trust_only(&self) -> Result<Option<TlsIdentity>, TlsFault> {
         let files = self.tls_ca.clone().map(|authority| TlsFiles { authority, own: None });
         files.map(TlsIdentity::calling).transpose()
@@ -186,7 +189,8 @@ impl TlsArgs {
 }
 
 impl Endpoints {
-    /// The nodes of a known ledger. The given addresses and certificates apply unless the command line names others.
+    /// Restricts the endpoints to a deployment's ledger, and uses the deployment's addresses and certificates unless
+    /// the command line overrides them.
     pub(crate) fn or_deployed(mut self, ledger: &str, addresses: Vec<String>, tls: Option<TlsFiles>) -> Self {
         if self.explicit_addresses().is_none() {
             self.addresses = addresses;
@@ -202,7 +206,7 @@ impl Endpoints {
         (self.addresses != LOCAL_NODES).then_some(&self.addresses)
     }
 
-    /// The same nodes, for a reader that limits its rate.
+    /// Returns a copy of the endpoints whose HTTP/2 window suits a reader that is limited to `bytes_per_second`.
     pub(crate) fn paced(&self, bytes_per_second: Option<u64>) -> Self {
         Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_BYTES_PER_SECOND), ..self.clone() }
     }
@@ -210,21 +214,21 @@ impl Endpoints {
     /// The addresses of the nodes, and the TLS identity for connections to them.
     ///
     /// # Errors
-    /// If a file is invalid; the message says what to do.
+    /// If the TLS options or files are invalid.
     pub(crate) fn access(&self) -> anyhow::Result<Access> {
         Ok(Access { addresses: self.addresses.clone(), tls: self.tls.identity()? })
     }
 
-    /// Starts to build a client of the nodes, with a timeout that suits a waiting user.
+    /// Returns a client builder for these endpoints, with a contact timeout that suits interactive use.
     ///
     /// # Errors
-    /// As [`Self::access`].
+    /// If the TLS options or files are invalid.
     pub(crate) fn client(&self) -> anyhow::Result<ClientBuilder> {
         Ok(self.ledger.into_iter().fold(self.access()?.client(), ClientBuilder::ledger).contact(CONTACT_TIMEOUT))
     }
 
-    /// Sends a request to the ledger's nodes in turn, until one answers or reports a problem that the others would have as well.
-    /// Waits briefly if all of them are starting or unreachable.
+    /// Sends a request to each of the ledger's nodes in order, until one succeeds or returns an error that no other
+    /// node could avoid. Retries briefly if the nodes are starting or unreachable.
     pub(crate) async fn ask<C: ServiceConnection, T, F>(&self, ask: impl Fn(C) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -251,7 +255,8 @@ impl Endpoints {
         }
     }
 
-    /// For each address, how to name the ledger there, or why it cannot be used.
+    /// Identifies the ledger behind each address. Returns the interceptor to use for that address, or the reason why
+    /// the address is unusable.
     async fn survey(&self) -> Result<Vec<Result<Addressing, Problem>>, Problem> {
         if self.addresses.len() < 2 && self.ledger.is_none() {
             return Ok(vec![Ok(Addressing(None))]);
@@ -278,7 +283,8 @@ fn startup_time_limit(problems: &[Problem]) -> Duration {
     }
 }
 
-/// The last problem of a node that was reached, or else the reason why each node was not.
+/// Picks the error to report: the last error from a reachable node, or else the combined reasons why the nodes were
+/// unreachable.
 fn most_informative(problems: Vec<Problem>) -> Problem {
     let (unreachable, mut reached): (Vec<_>, Vec<_>) =
         problems.into_iter().partition(|problem| problem.kind == ProblemKind::Unreachable);
@@ -312,7 +318,7 @@ where
 {
     let client = connect(access, address, addressing, is_slow).await?;
     match timeout(ANSWER_TIMEOUT, ask(client)).await {
-        // a status with a source is the connection's failure, not the node's answer
+        // A status with a source comes from a connection failure, not from the node's response.
         Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
             let problem = Problem::from(&status);
             Err(Problem { message: format!("{} (if {address} uses TLS, pass --tls-ca)", problem.message), ..problem })
@@ -349,7 +355,8 @@ pub(crate) fn failed(problem: &Problem, as_json: bool) -> anyhow::Error {
     anyhow!("{problem}\n  What to do: {advice}")
 }
 
-/// Rewords a broken connection for a request that changes nothing, and so has no outcome that could be unknown.
+/// Reports an unknown outcome as an unreachable endpoint. This is for read-only requests, which have no outcome to be
+/// uncertain about.
 pub(crate) fn failed_read(problem: Problem) -> Problem {
     if problem.kind != ProblemKind::OutcomeUnknown {
         return problem;

@@ -1,5 +1,5 @@
-//! Files with evidence, and copies of replays. An evidence file holds the records of batches: for each, its length in 4 bytes,
-//! little-endian, and its canonical bytes.
+//! Reads and writes evidence files and prover checkpoints. An evidence file holds batch records, each as a 4-byte
+//! little-endian length followed by the record's canonical bytes.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
@@ -43,7 +43,7 @@ impl EvidenceFile {
     /// Reads the bytes of the next record without decoding them.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// If the file cannot be read, or ends in the middle of a record.
     pub fn next_bytes(&mut self) -> anyhow::Result<Option<Vec<u8>>> {
         if self.0.fill_buf()?.is_empty() {
             return Ok(None);
@@ -83,8 +83,8 @@ impl EvidenceWriter {
     }
 }
 
-/// The replay with which a verification starts: from a copy, or of the empty ledger. A long past moves to the directory for
-/// temporary files.
+/// Creates the replay from which a verification starts: from the checkpoint in `file`, or else from the empty ledger.
+/// Older replay state spills to the temporary directory.
 pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
     let Some(file) = file else {
         let (archive, seed) = scratch()?;
@@ -105,10 +105,11 @@ fn scratch() -> std::io::Result<(std::sync::Arc<dyn checker::archive::Archive>, 
     Ok((state::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy)))
 }
 
-/// Saves a copy of a replay, from which a later verification can continue.
+/// Saves a checkpoint of a replay, from which a later verification can resume.
 pub(crate) fn save_replay(file: &Path, replay: &Replay) -> anyhow::Result<()> {
     super::output::refuse_key_file(file)?;
-    // an earlier copy stays until the new one is complete; a pipe or a link is written through
+    // Replace a regular file atomically, so that the old checkpoint survives a failure. Write directly to a pipe or a
+    // symbolic link.
     let saved = if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
         File::create(file).and_then(|out| copy::write(replay, out))
     } else {

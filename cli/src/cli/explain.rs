@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The catalogue's entry for the error with which a command ended, if it has a number.
+/// Returns the catalogue entry for a command's error, if the error has a numeric code.
 pub(crate) fn of_fault(fault: &anyhow::Error) -> Option<CatalogueEntry> {
     let code = fault.chain().find_map(|cause| {
         let problem = cause.downcast_ref::<Problem>().map(|problem| problem.kind.code());
@@ -93,7 +93,7 @@ pub(crate) fn of_fault(fault: &anyhow::Error) -> Option<CatalogueEntry> {
     code.and_then(explain)
 }
 
-/// An error's message, followed by those of its causes that it does not quote already.
+/// Formats an error followed by its causes, omitting causes that the message already contains.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     let messages = error.chain().map(ToString::to_string);
     messages
@@ -144,7 +144,7 @@ fn consequence(entry: &CatalogueEntry) -> &'static str {
     }
 }
 
-/// The catalogue as the page docs/reference/errors.md.
+/// Renders the error catalogue as Markdown, for docs/reference/errors.md.
 pub(crate) fn markdown(entries: &[CatalogueEntry]) -> String {
     let mut page = String::from(
         "# Errors\n\n\

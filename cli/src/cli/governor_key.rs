@@ -10,7 +10,8 @@ use client::Key;
 use ledger::policy::PublicKey;
 use ledger::{Party, Signature};
 
-/// Its first 16 bytes differ from those of every message that the ledger accepts.
+/// The message that a governor signs to prove possession of a key. Its first 16 bytes differ from those of every
+/// message that the ledger accepts.
 const MESSAGE: &[u8; 48] = b"seriatim possess: this governor holds the secret";
 const ADVICE: &str = "Use the whole output of `seriatim key --governor FILE`, not the name or the content of the file";
 
@@ -29,7 +30,7 @@ impl GovernorKey {
         Self { party: key.party(), proof: Some(key.signing_key().sign(MESSAGE)) }
     }
 
-    /// The key of a new governor. Warns if it has no proof.
+    /// Returns the governor's public key, and prints a warning if it came without a proof of possession.
     pub(super) fn party_with_warning(&self) -> Party {
         if self.proof.is_none() {
             eprintln!(
@@ -61,7 +62,7 @@ impl FromStr for GovernorKeys {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        // a single key may be written in groups
+        // Try the whole text as one key first, because a key may be written in space-separated groups.
         text.parse().map(|key| Self(vec![key])).or_else(|fault| {
             let items = text.split(|it: char| it.is_whitespace() || ",;".contains(it)).filter(|item| !item.is_empty());
             let keys: Vec<_> = items.map(str::parse).collect::<Result<_, _>>()?;

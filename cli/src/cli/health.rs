@@ -1,4 +1,4 @@
-//! `seriatim health`: for the health checks of containers, whose images contain only this program.
+//! `seriatim health`: a health check command for containers, whose images contain only this binary.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::endpoints::TlsArgs;
 use super::http::{ServerTrust, get};
 
-/// Longer than a process on the same machine takes to answer, and shorter than the timeout of health checks.
+/// The response timeout. It is longer than a local process needs, and shorter than the timeout of container health
+/// checks.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -85,7 +86,8 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
     }
 }
 
-/// Only a ledger named `dev` counts as the fallback, so that a neighbour cannot pass the check of a node that is down.
+/// Returns the default node address, or else that of a `seriatim dev` node. The fallback requires a ledger named `dev`,
+/// so that another node on the machine cannot make a stopped node look healthy.
 async fn default_address(trust: ServerTrust<'_>) -> &'static str {
     let usual = "127.0.0.1:7480";
     let is_development = async |development| {

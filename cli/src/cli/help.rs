@@ -45,20 +45,21 @@ const WALLET: Groups = &[
     ("GET HELP", ""),
 ];
 
-/// Adds the headings to the help of the program, of `admin` and of `wallet`.
+/// Adds command group headings to the top-level help, and to the help of `admin` and `wallet`.
 pub(crate) fn with_headings(program: Command) -> Command {
     let program = program.mut_subcommand("admin", |admin| grouped(admin, ADMIN));
     grouped(program.mut_subcommand("wallet", |wallet| grouped(wallet, WALLET)), PROGRAM)
 }
 
-/// The visible subcommands that no group names.
+/// Returns the visible subcommands that are not listed in any group.
 fn ungrouped(command: &Command, groups: Groups) -> Vec<&str> {
     let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.split(' ').any(|listed| listed == name));
     let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     visible.map(Command::get_name).filter(|name| !is_grouped(name)).collect()
 }
 
-/// The last group also lists `help` and any ungrouped command, so that the help is always complete.
+/// Sets a help template that lists subcommands under group headings. The last group also lists `help` and any ungrouped
+/// command, so that the help is always complete.
 ///
 /// Scripts read the list as the indented lines after `Commands:`, so headings and separating lines are indented too.
 fn grouped(command: Command, groups: Groups) -> Command {

@@ -11,31 +11,31 @@ use hyper_util::rt::TokioIo;
 use tls::Role;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The largest response, in bytes. Expected are some tens of KiB.
+/// The maximum size of a response body. Typical responses are tens of KiB.
 const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Which server to trust.
+/// How the server of an HTTP request is authenticated.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ServerTrust<'a> {
-    /// Any server: the connection is not secured.
+    /// Plain HTTP, with no authentication of the server.
     Anybody,
-    /// Any server of the cluster, whatever host names its certificate has.
+    /// Any server with a certificate from the cluster's CA, regardless of host name.
     OfCluster(&'a TlsIdentity),
-    /// A server of the cluster whose certificate has the host name that is called.
+    /// A server with a certificate from the cluster's CA that matches the requested host name.
     ByName(&'a TlsIdentity),
-    /// A prover of the cluster, whatever host names its certificate has.
+    /// Any server with a prover's certificate from the cluster's CA, regardless of host name.
     Prover(&'a TlsIdentity),
 }
 
 /// Requests `path` from an `address` (`host:port`). Returns the status and the body.
 ///
 /// # Errors
-/// If no trusted server answers.
+/// If no trusted server responds.
 pub(super) async fn get(trust: ServerTrust<'_>, address: &str, path: &str) -> anyhow::Result<(StatusCode, Bytes)> {
     send(trust, address, Request::get(path).body(Full::default())?).await
 }
 
-/// Like [`get`], for any request.
+/// Sends an HTTP request to `address`, and returns the response's status and body.
 pub(super) async fn send(
     trust: ServerTrust<'_>,
     address: &str,
@@ -51,7 +51,7 @@ pub(super) async fn read_body(body: Incoming) -> anyhow::Result<Bytes> {
     Ok(body.map_err(|fault| anyhow::anyhow!("the response was truncated: {fault}"))?.to_bytes())
 }
 
-/// Like [`send`], but returns the body as a stream.
+/// Sends an HTTP request to `address`, and returns the response with a streaming body.
 pub(super) async fn open(
     trust: ServerTrust<'_>,
     address: &str,

@@ -9,7 +9,7 @@
 //! 1. No key is overwritten. Signing keys are created once, and a replaced TLS key is moved aside.
 //! 2. Every run can be repeated, also after it was interrupted.
 //!
-//! Deliberately absent: manifests and units. The settings are values for the files in `deploy/`.
+//! The command generates no Kubernetes manifests or systemd units. It only writes settings for the files in `deploy/`.
 
 mod options;
 mod deployment;
@@ -136,7 +136,8 @@ fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::R
     write_over(path, earlier, options, now)
 }
 
-/// `found` is the deployment that was last applied, and the same with the edits of its file.
+/// Writes all files of the deployment. `existing` holds the last applied deployment, and that deployment with the
+/// user's edits to `deployment.toml`.
 fn write_over(
     path: &Path,
     found: Option<(Deployment, Deployment)>,
@@ -156,9 +157,9 @@ fn write_over(
     offline::check_backup_key(&mut directory, earlier.as_ref())?;
     let issued = secrets::ensure_certificates(&directory, is_new, now)?;
     storage.save(&directory)?;
-    // saved after the secrets, so that its presence shows that they were all created
+    // Save `deployment.toml` after the secrets, so that its presence shows that all secrets were created.
     directory.save()?;
-    // usually absent, and ignored from now on
+    // The rebuild marker is usually absent and is ignored from now on, so a failure to remove it is harmless.
     drop(std::fs::remove_file(path.join(rebuild::MARKER)));
     offline::record_backup_key(&directory)?;
     settings_file::write_operator_env(&directory)?;
@@ -198,7 +199,7 @@ impl Written {
         commands
     }
 
-    /// What is retained, where, and for how long.
+    /// Returns the rows of the retention table: the kind of data, its location, and its retention period.
     fn retention(&self) -> Vec<(&'static str, &str, String)> {
         let (directory, deployment) = (&self.directory, &self.directory.deployment);
         let history = match deployment.keep_history.as_str() {

@@ -171,7 +171,8 @@ fn file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result<Publ
 async fn found_party(source: &KeySource, target: &Path) -> anyhow::Result<Party> {
     let key = source.open()?;
     let party = founded_by(key.public_key()).context(NO_P256_FOUNDER)?;
-    // A founding key never proves possession to the ledger, so funds sent to a key that cannot sign would be lost.
+    // Test that the key can sign. The ledger never checks possession of a founding key, so funds sent to an unusable
+    // key would be lost.
     key.sign_message(pkcs11::TEST_MESSAGE).await?;
     if !PartyFile::load(target).is_ok_and(|existing| existing.party == party) {
         ensure!(!target.exists(), "{} exists and will not be overwritten: choose another file", target.display());

@@ -39,7 +39,7 @@ pub(super) fn json() -> Value {
     all().map(|limit| (limit.name, number(limit.value))).collect()
 }
 
-/// The page docs/reference/limits.md.
+/// Renders the limits as Markdown, for docs/reference/limits.md.
 pub(super) fn markdown() -> String {
     let table = |limits: Vec<Limit>| {
         let rows = limits.iter().map(|limit| format!("| {} | {} |\n", limit.meaning, with_unit(limit.value)));

@@ -1,4 +1,5 @@
-//! Parties, assets and amounts as commands print them: by the address book, and with the issuers' decimals.
+//! Formats parties, assets and amounts for command output, using the address book's names and the issuers' decimal
+//! places.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,7 +8,7 @@ use client::{AddressBook, Client, holdings, quoted_text, with_decimals};
 use ledger::{AssetDescription, AssetType, Party};
 use proto::Problem;
 
-/// Writes parties and amounts. Without names and descriptions, these are keys and minor units.
+/// Formats parties and amounts. Falls back to public keys and minor units where no name or asset description is known.
 #[derive(Debug, Default)]
 pub(crate) struct Naming {
     book: AddressBook,
@@ -17,7 +18,7 @@ pub(crate) struct Naming {
 }
 
 impl Naming {
-    /// Names from the book, or else addresses.
+    /// Creates a formatter that shows each party by its address book name, or else by its address.
     pub(super) fn with_book(book: &AddressBook) -> Self {
         Self { book: book.clone(), has_addresses: true, ..Self::default() }
     }
@@ -53,7 +54,7 @@ impl Naming {
         with_decimals(minor_units, self.description(asset).map_or(0, |known| known.decimals))
     }
 
-    /// What happened, then each leg and each reference on a line of its own.
+    /// Formats a settlement event: its kind, then each leg and each reference on a separate line.
     pub(crate) fn event(&self, event: &ledger::SettlementEvent) -> String {
         let legs = event.legs.iter().map(|leg| format!("\n    {}", self.leg(leg)));
         let references =
@@ -72,7 +73,8 @@ impl Naming {
     }
 }
 
-/// A name in Hebrew or Arabic script would draw the number after it to its other side, so it is marked off.
+/// Wraps a name in Hebrew or Arabic script in Unicode directional isolates, so that a following number is not displayed
+/// on the wrong side of the name.
 fn isolated(name: &str) -> String {
     match name.contains(|letter| matches!(letter, '\u{590}'..='\u{8ff}')) {
         true => format!("\u{2068}{name}\u{2069}"),

@@ -15,7 +15,8 @@ use crate::laboratory;
 
 /// Exit code of a node that stopped because of a fatal error (EX_SOFTWARE of sysexits.h).
 const EXIT_FATAL: i32 = 70;
-/// The longest time that a node takes to stop, whatever hangs. Its disk is always in a state from which it can start.
+/// The time after which a hanging shutdown is aborted. Aborting is safe, because the node can always restart from its
+/// disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(42);
 
 /// Run a node: a Raft member that stores the ledger and serves clients.
@@ -50,7 +51,7 @@ impl NodeArgs {
         }
     }
 
-    /// The node's configuration; `None` if it was only to be printed.
+    /// Resolves the node's configuration. With `--print-config`, prints the settings and returns `None`.
     ///
     /// # Errors
     /// If settings are missing or contradict each other.
@@ -67,7 +68,8 @@ impl NodeArgs {
         let mut stopping = std::pin::pin!(super::signals::asked_to_stop(self.role.attached));
         let starting = RunningNode::start_with_delays(config, delays);
         let mut node = tokio::select! {
-            // a wrong key or certificate is reported even if the request to stop is there already
+            // Poll the start-up first, so that a wrong key or certificate is reported even if a stop signal is already
+            // pending.
             biased;
             started = starting => started?,
             () = &mut stopping => return Ok(ExitCode::SUCCESS),
@@ -98,13 +100,14 @@ impl NodeArgs {
 fn exit_fatally(why: &str) -> ! {
     tracing::error!(%why, "the node is exiting because of a fatal error");
     print_exit_message(&format!("seriatim node: {why}"));
-    // The node must not write or answer anything more. `process::exit` would run RocksDB's exit handlers, which wait for a
+    // The node must not write or respond any more. `process::exit` would run RocksDB's exit handlers, which wait for a
     // running compaction.
     signal_hook::low_level::exit(EXIT_FATAL)
 }
 
 async fn stop(node: RunningNode) -> ExitCode {
-    // a thread of its own, because the runtime's may be blocked, and the runtime waits for them when it ends
+    // Run the watchdog on a separate thread, because the runtime's threads may be blocked, and the runtime waits for
+    // them at shutdown.
     std::thread::spawn(|| {
         std::thread::sleep(STOP_TIMEOUT);
         print_exit_message(&format!(

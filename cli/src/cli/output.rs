@@ -1,4 +1,4 @@
-//! Outputs reports: as text, as JSON, and into files.
+//! Prints benchmark and demo reports as text or JSON, and writes them to files.
 
 use std::path::Path;
 
@@ -29,10 +29,8 @@ pub fn show(report: &Report, json: bool) {
     }
 }
 
-/// Outputs the report on several runs, whose own reports have been printed already.
-///
-/// # Errors
-/// If the file cannot be written.
+/// Prints a summary of several runs if JSON was requested, and writes it to `file` if given. The individual runs have
+/// already been printed as text.
 pub fn whole(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{}", report.to_json());
@@ -44,9 +42,6 @@ pub fn whole(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result
 }
 
 /// Writes an HTML page.
-///
-/// # Errors
-/// If the file cannot be written.
 pub fn page(file: &Path, html: &str) -> anyhow::Result<()> {
     write(file, html)?;
     eprintln!("Wrote {}", file.display());
@@ -56,7 +51,7 @@ pub fn page(file: &Path, html: &str) -> anyhow::Result<()> {
 /// Writes text and a final line break.
 ///
 /// # Errors
-/// If the file cannot be written.
+/// If the file contains a private key, or cannot be written.
 pub fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     refuse_key_file(file)?;
     std::fs::write(file, format!("{text}\n")).with_context(|| format!("writing the report to {}", file.display()))

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A bar for the task `what`, which is counted in `unit`.
+/// Creates a progress bar that shows `message` and counts in `unit`.
 ///
 /// # Panics
-/// Never, because the template is a constant.
+/// Does not panic, because the template is valid.
 pub fn bar(what: &'static str, unit: &'static str) -> ProgressBar {
     let template = format!("{{msg}}  {{wide_bar}}  {{human_pos}} of {{human_len}} {unit}, {{eta}} left");
     let style = ProgressStyle::with_template(&template).expect("the template is a constant");
@@ -18,7 +18,7 @@ pub fn bar(what: &'static str, unit: &'static str) -> ProgressBar {
     bar
 }
 
-/// Progress of a verification of proofs. Call the result with the replayed batches and their total.
+/// Returns a progress callback for proof verification, which takes the replayed and the total number of batches.
 pub fn proofs() -> impl Fn(u64, u64) + Sync {
     let bar = bar("Replaying the evidence and verifying attestations", "batches");
     let lines = AtomicU64::new(0);
@@ -33,7 +33,7 @@ pub fn proofs() -> impl Fn(u64, u64) + Sync {
     }
 }
 
-/// Progress of a backup task. Call the result with the processed bytes and their total.
+/// Returns a progress callback for a backup task, which takes the processed and the total number of bytes.
 pub fn backup(what: &'static str) -> impl Fn(u64, u64) + Send + Sync {
     let bar = bar(what, "bytes");
     move |done, of| {
@@ -42,7 +42,7 @@ pub fn backup(what: &'static str) -> impl Fn(u64, u64) + Send + Sync {
     }
 }
 
-/// Progress of an audit. Call the result with the outcomes read and their total.
+/// Returns a progress callback for an audit, which takes the number of outcomes read and the total.
 pub fn audit() -> impl Fn(u64, u64) + Sync {
     let bar = bar("Auditing the final state against every node's history", "outcomes");
     move |done, of| {

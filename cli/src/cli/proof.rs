@@ -27,7 +27,7 @@ use super::endpoints::Endpoints;
 use super::evidence::start_replay;
 use super::{drawing, output, progress};
 
-/// The most transactions of a critical path that are printed.
+/// The maximum number of transactions that are printed for the critical path, and for the list of rejections.
 const PATH_SHOWN: usize = 12;
 
 /// Show how batches are proved.
@@ -210,7 +210,7 @@ fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -
     Ok(ProvedBatch { record, graph, verdict, statistics, patterns, answers, scope, lemmas, chunks, attestations })
 }
 
-/// What Z3 has proved about the batch, in words.
+/// Describes each property that Z3 has proved about the batch.
 fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) -> Vec<String> {
     let ProofScope { outputs, shared_outputs, terms_and_notes, groups, signed_heads, commands } = *scope;
     let transactions = graph.nodes.len();
@@ -303,7 +303,7 @@ fn micros(answer: &TimedAnswer) -> u64 {
     u64::try_from(answer.took.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The median and the maximum of Z3's answer times.
+/// Formats the median and the maximum duration of the Z3 queries.
 fn answer_times(answers: &[TimedAnswer]) -> Option<String> {
     let mut sorted: Vec<&TimedAnswer> = answers.iter().collect();
     sorted.sort_by_key(|answer| answer.took);

@@ -1,4 +1,4 @@
-//! `seriatim restore`: makes a backup the first node of a new cluster.
+//! `seriatim restore`: restores a backup as the first node of a new cluster.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

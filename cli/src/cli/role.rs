@@ -28,7 +28,7 @@ pub(super) struct RoleArgs<S: Args> {
 }
 
 impl<S: Args + Settings> RoleArgs<S> {
-    /// The configuration of the process; `None` if it was only to be printed.
+    /// Resolves the process's configuration. With `--print-config`, prints the settings and returns `None`.
     ///
     /// # Errors
     /// If the file cannot be read, or settings are missing or contradict each other.
@@ -46,19 +46,19 @@ impl<S: Args + Settings> RoleArgs<S> {
     }
 }
 
-/// Starts the log, the traces and the stage times of a serving process.
+/// Initialises logging, tracing and pipeline stage timing for a server process.
 pub(super) fn observe(role: &str, log_format: LogFormat) {
     telemetry::init(log_format);
     telemetry::init_traces(role);
     seams::stages::enable();
 }
 
-/// Reports the process's addresses: in the log for people, and as JSON on standard output for programs.
+/// Logs the process's addresses, and optionally prints them as JSON on standard output for scripts.
 pub(super) fn print_ready(ready: &Ready, as_json: bool) -> anyhow::Result<()> {
     let Ready { role, grpc, http, advertise, key, .. } = ready;
     tracing::info!(%role, %grpc, %http, %advertise, %key, "serving");
     if as_json {
-        // a program that waits for this line may read the log next
+        // Flush the log first, because a script that waits for the JSON line may read the log next.
         telemetry::flush();
         let mut out = std::io::stdout().lock();
         serde_json::to_writer(&mut out, ready)?;

@@ -23,7 +23,8 @@ struct Setting {
 }
 
 impl Setting {
-    /// Returns `None` for options that cannot be set in the environment. Those concern a single start and are no settings.
+    /// Builds a setting from a command line option. Returns `None` for a hidden option, and for an option without an
+    /// environment variable, which applies to a single start.
     fn of(role: &'static str, arg: &Arg) -> Option<Self> {
         let shown = |text: &std::ffi::OsStr| text.to_string_lossy().into_owned();
         let environment = shown(arg.get_env()?);
@@ -71,7 +72,7 @@ pub(super) fn text() -> String {
     text
 }
 
-/// All settings as the page docs/reference/configuration.md.
+/// Renders all settings as Markdown, for docs/reference/configuration.md.
 pub(super) fn markdown() -> String {
     let mut page = "\
 # Configuration

@@ -1,4 +1,4 @@
-//! How commands end when they are asked to.
+//! Handles the signals that stop a command.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The exit code after SIGINT, as in shells.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// Linux ignores the signals that process 1 does not handle, so the only process of a container would go on.
+/// Installs handlers that exit on SIGINT and SIGTERM if this process has PID 1, as in a container. Linux ignores
+/// unhandled signals for PID 1.
 pub fn end_by_signals() {
     if std::process::id() != 1 {
         return;
@@ -22,10 +23,8 @@ pub fn end_by_signals() {
     }
 }
 
-/// Runs a command until SIGTERM or SIGINT ends it. A local cluster that it started is then removed.
-///
-/// # Errors
-/// As the command.
+/// Runs a command until it finishes or is cancelled by SIGTERM or SIGINT. Cancellation removes any local cluster that
+/// the command started.
 pub async fn until_stopped(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::select! {
         ended = command => ended,
@@ -48,7 +47,7 @@ pub(crate) fn asked_to_stop(attached: bool) -> impl Future<Output = ()> {
         let (ended, end) = tokio::sync::oneshot::channel();
         // a separate thread, so that a process that stops for another reason need not wait for its input
         std::thread::spawn(move || {
-            // The input is ignored. An error counts as its end.
+            // Discard the input, and treat a read error as end of file.
             drop(std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink()));
             ended.send(()).unwrap_or_default();
         });

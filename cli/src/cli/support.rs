@@ -1,4 +1,4 @@
-//! `seriatim support-bundle`: collects in one file what others need to investigate a problem of a cluster.
+//! `seriatim support-bundle`: collects a cluster's diagnostic information in one archive for troubleshooting.
 //!
 //! The bundle contains no secrets. The content of key files is redacted everywhere, and so is anything that looks like a private
 //! key or a password. Public keys stay, because they identify parties and processes.
@@ -26,7 +26,7 @@ use super::http::{ServerTrust, get};
 
 /// Timeout for the metrics of one process.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most that is taken from the end of each log, in bytes.
+/// The maximum number of bytes to include from the end of each log.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The length of a private key in a key file, in hexadecimal digits.
 const KEY_DIGITS: usize = 64;
@@ -35,10 +35,10 @@ const KEY_DIGITS: usize = 64;
 const STANDARD_OUTPUT: &str = "-";
 
 const REDACTED: &str = "[struck out]";
-/// Settings and variables whose names end like this are redacted.
+/// Settings and variables whose names have one of these suffixes are redacted.
 const SECRET_ENDINGS: [&str; 8] =
     ["key", "seed", "secret", "password", "passphrase", "token", "headers", "authorization"];
-/// Prefixes of the environment variables that concern this program.
+/// The prefixes of the environment variables that are included in the bundle.
 const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "RUST_"];
 
 /// Collect status, metrics, settings and logs in one archive for troubleshooting.
@@ -271,11 +271,11 @@ fn usual_key_files(directory: &Path) -> Vec<PathBuf> {
     ["node.key", "validator.key", "prover.key"].map(|name| directory.join(name)).into()
 }
 
-/// Texts that must not leave this machine.
+/// The secret strings that are redacted from every file in the bundle.
 struct Secrets(Vec<String>);
 
 impl Secrets {
-    /// Reads the secrets from these files, as far as they exist and are readable.
+    /// Reads the secrets from key files, skipping files that are missing or unreadable.
     fn of(files: impl Iterator<Item = PathBuf>) -> Self {
         let content = files.filter_map(|file| seams::files::read_text(&file).ok());
         let lines = content.flat_map(|text| text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>());

@@ -16,9 +16,10 @@ use crate::RepositoryFault;
 use crate::log::{LogEnd, batches_of};
 use crate::source::{BackupNode, NodeReport};
 
-/// The number of log intervals between two rounds.
+/// The number of log intervals between two maintenance rounds.
 const LOG_INTERVALS: u32 = 3;
-/// A round lists the whole log. The pause is at least this many times as long as the listing or a failed round.
+/// The minimum ratio of the pause between maintenance rounds to the time spent listing the log, or spent in a failed
+/// round. Every round lists the whole log.
 const PAUSE_FACTOR: u32 = 10;
 /// Limits the pause after a round that spent its time waiting for the storage.
 const FAILURE_COST_MAX: Duration = Duration::from_secs(6);
@@ -38,7 +39,8 @@ impl<N: BackupNode> BackupJob<N> {
         }
     }
 
-    /// Runs one round, and returns how long the listing took. `checked` has the gaps that the index was last compared with.
+    /// Runs one maintenance round, and returns how long listing the log took. `checked_gaps` holds the gaps in the log
+    /// at the last check of the index.
     pub(super) async fn maintain(&self, checked: &mut Option<BatchSet>) -> Result<Duration, RepositoryFault> {
         let (started, newest) = (Instant::now(), self.metrics.borrow().batch);
         let mut log = self.inspect(newest).await?;
@@ -60,13 +62,14 @@ impl<N: BackupNode> BackupJob<N> {
             self.repository.remove_stale_runs(&log).await?;
             *checked = gaps;
         }
-        // a later object may belong to a write that seemed to fail, and that a longer one will replace
+        // An object beyond `newest` may come from a write that seemed to fail, and will be replaced by a longer object.
         log.retain(|(_, last)| *last <= newest);
         self.repository.update_index(&log, &async |size| self.fetch_frontier(size).await).await?;
         backfilled.map(|()| listing_time)
     }
 
-    /// The frontier at which a stretch of the log begins. Without it, receipts for that stretch need a running cluster.
+    /// Fetches the Merkle frontier at the start of a contiguous range of the log. Without that frontier, receipts for
+    /// the range need a running cluster.
     async fn fetch_frontier(&self, size: u64) -> Option<MerkleFrontier> {
         let peaks = assembly::peaks(size).collect();
         let (_, hashes) = self.with_node(0, async |node: &N| Ok(node.subtrees(&peaks).await?)).await.ok()?;
@@ -84,7 +87,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(log)
     }
 
-    /// Removes from `missing` what it can copy. Nodes come first, because they may be about to prune.
+    /// Copies missing batches into the log, and removes them from `missing`. Nodes are tried first, because they may be
+    /// about to prune those batches.
     async fn backfill(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
         if !missing.is_empty() {
             self.with_node(0, async |node: &N| self.backfill_from(node, missing).await).await?;
@@ -138,7 +142,8 @@ impl<N: BackupNode> BackupJob<N> {
         Ok(())
     }
 
-    /// Tells the ledger which consecutive batches lead up to the end of the log, if the repository is its archive.
+    /// If the repository is the ledger's archive, reports to the ledger the contiguous range of stored batches that
+    /// ends at `end`.
     pub(super) async fn confirm(&self, node: &N, report: &NodeReport, end: &LogEnd) -> Result<(), RepositoryFault> {
         let last_batch = end.head.batch;
         let stored = self.contents.borrow().log.iter().copied().find(|it| (it.first..=it.last).contains(&last_batch));

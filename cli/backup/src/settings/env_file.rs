@@ -7,7 +7,7 @@ use std::path::Path;
 
 use service::settings::unpadded;
 
-/// Several times the size of a service account's key.
+/// The maximum size of a settings file, which is several times the size of a service account's key.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 pub(super) fn read(path: &Path) -> Result<String, String> {

@@ -15,7 +15,8 @@ use super::{StorageSettings, StorageSettingsFault};
 use crate::RepositoryFault;
 use crate::resolver::Connector;
 
-/// The TLS library reads the second variable only from the environment, so one from a file is applied here.
+/// The variables that name a CA certificate file. The TLS library reads `SSL_CERT_FILE` only from the environment, so a
+/// value from a settings file is applied here.
 const CA_FILES: [&str; 2] = ["AWS_CA_BUNDLE", "SSL_CERT_FILE"];
 const KEY_FILES: [&str; 4] =
     ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH", "SERVICE_ACCOUNT"];
@@ -65,7 +66,7 @@ pub(crate) struct Bucket<'a> {
 }
 
 impl<'a> Bucket<'a> {
-    /// `None` for a directory.
+    /// Parses an object storage URL. Returns `None` if `location` is a local directory.
     pub(crate) fn at(location: &'a str) -> Result<Option<Self>, RepositoryFault> {
         if !crate::store::is_remote(location) {
             return Ok(None);
@@ -100,14 +101,15 @@ impl<'a> Bucket<'a> {
         }
     }
 
-    /// Builds a client without the files that only the backup host needs to have.
+    /// Validates the settings by building a client. Missing CA and key files are ignored, because only the backup host
+    /// needs them.
     pub(super) fn check(&self, settings: &StorageSettings) -> Result<(), StorageSettingsFault> {
         let mut local = settings.clone();
         let names_file = |name: &str| CA_FILES.contains(&name) || KEY_FILES.contains(&name);
         local.0.retain(|name, value| !names_file(name) || Path::new(value).exists());
         local.0.insert(format!("{}DISABLE_SYSTEM_CERTIFICATES", self.provider.prefix()), "true".to_owned());
         if self.provider == Provider::Google && !self.has_credentials(&local) {
-            // the builder would read this user's own credentials instead
+            // Do not build a client, because the builder would fall back to the current user's credentials.
             return self.check_addresses(&local).map_err(StorageSettingsFault);
         }
         self.client(&local).map(drop)
@@ -156,7 +158,8 @@ impl<'a> Bucket<'a> {
     }
 
     fn build(&self, settings: &StorageSettings, connector: Connector) -> object_store::Result<Box<dyn ObjectStore>> {
-        // These are the quick retries within one attempt. They end before a request can time out, which is left to `with_retries`.
+        // These are the quick retries within one attempt. They stop before a request can time out, and `with_retries`
+        // handles timeouts.
         let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
         Ok(match self.provider {
             Provider::S3 => {
@@ -184,7 +187,7 @@ fn is_word(text: &str) -> bool {
 /// Uploads carry a checksum by default, because a bucket with Object Lock refuses them otherwise.
 fn s3_builder(settings: &StorageSettings) -> AmazonS3Builder {
     let mut settings = settings.clone();
-    // this is how the AWS tools are told that a server does not support checksums
+    // The AWS tools use this setting for servers that do not support checksums.
     let is_unwanted =
         settings.get("AWS_REQUEST_CHECKSUM_CALCULATION").is_some_and(|it| it.eq_ignore_ascii_case("when_required"));
     let algorithm = settings.0.remove("AWS_CHECKSUM_ALGORITHM").or_else(|| (!is_unwanted).then(|| "sha256".to_owned()));

@@ -7,9 +7,9 @@ use plotters::coord::ranged1d::ValueFormatter;
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
-/// The size in the SVG's own units. Pages scale it to their width.
+/// The width and height of a chart in SVG units. HTML pages scale the chart to their width.
 const SIZE: (u32, u32) = (560, 270);
-/// The height of text in the same units. The backend draws it a little smaller.
+/// The font size in SVG units. The backend draws text slightly smaller.
 const FONT: u32 = 15;
 /// Lines with at most this many points show each of them as a dot.
 const DOTS_MAX: usize = 12;
@@ -44,7 +44,7 @@ impl ChartLine {
     }
 }
 
-/// Lines with a title and named axes. The names include units.
+/// A line chart with a title and axis labels. The labels include units.
 #[derive(Debug, Clone)]
 pub struct Chart {
     pub(super) title: String,
@@ -56,7 +56,7 @@ pub struct Chart {
 }
 
 impl Chart {
-    /// A chart without lines; `x` and `y` are the names of its axes.
+    /// Creates an empty chart with the given title and axis labels.
     pub fn new(title: impl Into<String>, x: impl Into<Cow<'static, str>>, y: impl Into<Cow<'static, str>>) -> Self {
         let (title, x, y) = (title.into(), x.into(), y.into());
         Self { title, x, y, logarithmic: false, scattered: false, lines: Vec::new() }
@@ -171,7 +171,7 @@ pub(super) fn css(RGBColor(red, green, blue): RGBColor) -> String {
     format!("rgb({red},{green},{blue})")
 }
 
-/// A number in its shortest form, for an axis.
+/// Formats an axis value compactly, with a `k` or `M` suffix for large values.
 fn label(value: f64) -> String {
     let size = value.abs();
     if size >= 1_000_000.0 {
@@ -183,7 +183,7 @@ fn label(value: f64) -> String {
     }
 }
 
-/// Up to three decimals, without trailing zeros.
+/// Formats a number with up to three decimals and no trailing zeros.
 fn short(value: f64) -> String {
     let text = format!("{value:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

@@ -1,4 +1,4 @@
-//! The page about one load.
+//! The HTML report of one benchmark run.
 
 use super::Page;
 use super::chart::{Chart, ChartLine};
@@ -7,7 +7,7 @@ use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetric
 const TIME: &str = "time since measurement began, s";
 const MEBIBYTE: f64 = 1_048_576.0;
 
-/// The report of a run as a page.
+/// Renders the report of a benchmark run as an HTML page.
 #[must_use]
 pub fn load_page(report: &Report) -> String {
     let settings: Vec<String> = report.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();

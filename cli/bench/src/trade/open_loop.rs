@@ -1,4 +1,4 @@
-//! The open loop: one task keeps the schedule and the pool of pairs, and each settlement has a task of its own.
+//! The open-loop workload. One task owns the schedule and the pool of pairs, and spawns a task for each settlement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ struct AssignedPair {
 
 type Finished = (AssignedPair, Instant, Result<(), TradeFault>);
 
-/// Runs until everything that was due before `begin + length` has settled or was given up.
+/// Runs until every settlement scheduled before `begin + duration` has finished or was pushed back.
 pub(super) async fn run(
     pairs: Vec<Pair>,
     trade_contexts: &[Arc<TradeContext>],
@@ -49,7 +49,7 @@ pub(super) async fn run(
         tokio::select! {
             // cancelling loses nothing: a finished task stays in the set until it is taken
             Some(finished) = dispatcher.running.join_next() => dispatcher.on_finished(finished),
-            // a timer; due arrivals are handled below
+            // Cancelling the timer loses nothing, because due arrivals are handled below.
             () = sleep_until(next) => {}
         }
         let now = Instant::now();
@@ -62,7 +62,7 @@ pub(super) async fn run(
     dispatcher.close();
 }
 
-/// The pairs and arrivals: idle, waiting or being settled.
+/// Assigns scheduled arrivals to idle pairs, and tracks the running settlements.
 struct Dispatcher<'a> {
     pool: Pool<AssignedPair>,
     running: JoinSet<Finished>,
@@ -78,7 +78,7 @@ impl Dispatcher<'_> {
         self.pool.arrive(due);
     }
 
-    /// Starts the arrivals that can start, and gives up those that have waited too long.
+    /// Drops the arrivals that have waited too long, and starts the remaining arrivals while there are idle pairs.
     fn serve(&mut self) {
         let now = Instant::now();
         while let Some(due) = self.pool.give_up(now) {
@@ -92,7 +92,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Handles the end of a settlement. A pair that was refused continues. One that failed half-way is not used again.
+    /// Handles a finished settlement. The pair returns to the pool after a success or a refusal, and is retired after
+    /// any other failure.
     fn on_finished(&mut self, finished: Result<Finished, JoinError>) {
         match finished {
             Ok((assigned, _, Ok(()))) => self.pool.release(assigned),

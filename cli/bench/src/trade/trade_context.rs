@@ -1,4 +1,5 @@
-//! The settlements of one pair. The positions that one transaction leaves are used by the next.
+//! Runs the settlements of one pair of parties. Each transaction spends positions that the pair's earlier transactions
+//! created.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,8 @@ use crate::signers::PartyKeys;
 const ALLOCATION_MS: u64 = 600_000;
 /// How long to retry a transaction that no node accepts, if giving up would leave a settlement half done.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to resolve an unknown outcome: longer than a transaction is valid, after which the outcome is definite.
+/// How long to keep resolving an unknown outcome. This exceeds a transaction's validity period, after which the outcome
+/// is definite.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Two parties that settle with each other, one settlement after another.
@@ -31,7 +33,7 @@ pub(super) struct Pair {
 #[derive(Debug, Clone)]
 pub(super) struct TradeSide {
     pub(super) key: PartyKeys,
-    /// Its positions, by asset.
+    /// The party's unspent positions in each of the two assets.
     pub(super) positions: [Vec<LiveOutput>; 2],
 }
 
@@ -50,11 +52,12 @@ impl Pair {
     }
 }
 
-/// The proposer, and the direction of the assets. After four rounds, all assets are back and all positions merged.
+/// Selects the proposer and the direction of the assets for one settlement. After four rounds, all assets are back with
+/// their first owners and all positions are merged.
 #[derive(Debug, Clone, Copy)]
 struct TradeRound {
     proposer: usize,
-    /// Whether each side pays with what it received before.
+    /// Whether each party pays back the asset that it received earlier.
     back: bool,
 }
 
@@ -70,7 +73,7 @@ impl TradeRound {
     }
 }
 
-/// Everything that settlements need besides their pair. Several pairs share one.
+/// The client, meter and settings that the pairs on one connection share.
 #[derive(Debug)]
 pub(super) struct TradeContext {
     pub(super) client: Client,
@@ -84,8 +87,9 @@ pub(super) struct TradeContext {
 }
 
 impl TradeContext {
-    /// Makes one settlement, or as many as one transaction carries. They started or were due at `since`. If no node accepts
-    /// the first transaction, it is retried for `retry_timeout`. After that, this fails with [`TradeFault::Refused`], and the pair is unchanged.
+    /// Runs one settlement, or as many as one transaction carries. `started_at` is the actual or scheduled start. If no
+    /// node accepts the first transaction within `retry_timeout`, this fails with [`TradeFault::Refused`] and leaves
+    /// the pair unchanged.
     pub(super) async fn settle_once(
         &self,
         pair: &mut Pair,
@@ -164,8 +168,8 @@ impl TradeContext {
         Terms { legs, nonce: self.client.nonce() }
     }
 
-    /// Submits until the outcome is definite. Retries only transactions that no node has accepted. Returns the outputs that
-    /// the transaction creates, with their place in the order.
+    /// Submits a transaction and waits for a definite outcome. The transaction is resubmitted only if no node accepted
+    /// it. Returns the created outputs with their log position.
     async fn commit(
         &self,
         what: &'static str,

@@ -1,4 +1,4 @@
-//! Loads against an in-process ledger, on simulated time: the counts add up.
+//! Runs workloads against an in-process ledger on simulated time, and checks the reported counts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

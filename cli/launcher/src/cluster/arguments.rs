@@ -47,7 +47,8 @@ impl LocalCluster {
         self.certificates.as_ref().map_or(Ok(Vec::new()), |certificates| certificates.arguments(role, name))
     }
 
-    /// Where a process listens that others reach at this port. With emulated sites, the relay takes that port.
+    /// Returns the listen address of a process that advertises `port`. With emulated sites, the relay listens on `port`
+    /// and forwards to another port.
     fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalFault> {
         let advertised = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let Some(relay) = &mut self.relay else { return Ok(advertised.to_string()) };
@@ -68,7 +69,7 @@ impl LocalCluster {
             for (flag, value) in [
                 ("--cluster", options.name.clone()),
                 ("--id", number.to_string()),
-                // a ledger for development may have been stopped for months
+                // A development ledger may have been stopped for months, so accept the clock jump.
                 ("--accept-clock", today()),
                 ("--data-dir", data.display().to_string()),
                 ("--listen", self.listen_address(ports[0], index)?),
@@ -194,7 +195,7 @@ mod tests {
             directory: None,
             tls: false,
         };
-        // often enough to hit a port twice if ports were reserved one by one
+        // Repeat often enough to produce a duplicate port if ports were reserved one at a time.
         for _ in 0..150 {
             let mut cluster = LocalCluster::empty(directory.path().to_owned(), false, PathBuf::new());
             cluster.describe(&options, &ExtraArguments::default()).expect("there are free ports");

@@ -1,4 +1,4 @@
-//! The desk of a local cluster, which serves the page of `seriatim dev`.
+//! The desk of a local cluster, which serves the web UI of `seriatim dev`.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -10,17 +10,18 @@ use super::LocalCluster;
 use crate::fault::{LocalFault, io};
 use crate::process::spawn;
 
-/// One above the port of `seriatim desk`, so that both can run. It stays the same, because a browser keeps keys by address.
+/// The default port of the local desk. It is one above the port of `seriatim desk`, so that both can run. The port is
+/// fixed because a browser stores keys per address.
 pub(super) const USUAL_PORT: u16 = 7_801;
 
 /// A desk that runs with a local cluster.
 #[derive(Debug, Clone)]
 pub struct LocalDesk {
-    /// The address that it serves HTTP at.
+    /// The desk's HTTP address.
     pub http: String,
-    /// The file with its administrator's token.
+    /// The file that holds the desk's administrator token.
     pub token_file: PathBuf,
-    /// The address of its page, which signs in.
+    /// The URL of the web UI, including a token that signs the user in.
     pub page: String,
 }
 
@@ -28,15 +29,15 @@ impl LocalCluster {
     /// Starts a desk, and waits until it listens. It stops with the cluster.
     ///
     /// # Errors
-    /// If its files cannot be written, or it does not start.
+    /// If the desk's files cannot be written, or the desk does not start.
     pub async fn start_desk(&mut self) -> Result<LocalDesk, LocalFault> {
         self.start_desk_with(None).await
     }
 
-    /// As [`Self::start_desk`], perhaps with its keys in a directory outside the cluster's.
+    /// Starts a desk like [`Self::start_desk`], optionally with a key directory outside the cluster's directory.
     ///
     /// # Errors
-    /// If its files cannot be written, or it does not start.
+    /// If the desk's files cannot be written, or the desk does not start.
     pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalFault> {
         let port = if self.ports.try_reserve(&[USUAL_PORT]) { USUAL_PORT } else { self.ports.reserve_any()? };
         let http = format!("127.0.0.1:{port}");
@@ -81,7 +82,8 @@ impl LocalCluster {
     }
 }
 
-/// Shorter than the one that a desk would make, so that the page's address fits into a line of a terminal.
+/// Reads the administrator token, creating it if necessary. The token is shorter than a desk's default, so that the web
+/// UI's URL fits on one terminal line.
 fn token(data: &Path, file: &Path) -> std::io::Result<String> {
     if !file.try_exists()? {
         let mut random = [0; 16];

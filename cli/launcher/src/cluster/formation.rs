@@ -47,7 +47,7 @@ impl LocalCluster {
         }
     }
 
-    /// Waits until a process accepts connections. `step` names its start in the error.
+    /// Waits until a process accepts connections at `address`. `step` describes the start-up step in the timeout error.
     pub(super) async fn wait_until_listening(&mut self, step: &'static str, address: &str) -> Result<(), LocalFault> {
         let started = Instant::now();
         while TcpStream::connect(address).await.is_err() {

@@ -1,4 +1,4 @@
-//! Gives a running cluster two governors, whose keys stay in its directory.
+//! Appoints two governors for a running cluster, and stores their keys in the cluster's directory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,11 +15,13 @@ use super::{LocalCluster, START_TIMEOUT};
 use crate::fault::LocalFault;
 use crate::status::connect_admin;
 
-/// Signatures of a change, and certificates of a bundle: the fewest with which no single key suffices.
+/// The required number of governor signatures per change, and of validator certificates per bundle. Two is the minimum
+/// at which no single key suffices.
 const REQUIRED: u16 = 2;
 
 impl LocalCluster {
-    /// The files with the governors' keys. They exist if [`Self::govern`] has appointed them in this directory.
+    /// The paths of the governors' key files. The files exist only after [`Self::enable_governance`] has run in this
+    /// directory.
     #[must_use]
     pub fn governor_key_files(&self) -> Vec<PathBuf> {
         (1..=REQUIRED).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
@@ -67,7 +69,7 @@ impl LocalCluster {
         let (access, address) = (self.access(), self.endpoints().into_iter().next().unwrap_or_default());
         let admin = connect_admin(&access, &address).await;
         let mut admin = admin.ok_or_else(|| Problem::new(ProblemKind::Unreachable, address))?;
-        // a ledger that was started by an older program has to get there first
+        // A ledger created by an older binary must first be raised to the current protocol version.
         admin.raise_protocol(wire::RaiseProtocolRequest {}).await.map_err(|status| Problem::from(&status))?;
         let request = wire::SubmitChangeRequest { change: canonical_bytes(&signed).into() };
         admin.appoint_governors(request).await.map(drop).map_err(|status| Problem::from(&status))

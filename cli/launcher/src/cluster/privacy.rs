@@ -11,7 +11,8 @@ use crate::fault::LocalFault;
 use crate::status::connect_admin;
 
 impl LocalCluster {
-    /// Makes the ledger private, and returns the flags with which an auditor reads it. Call it before [`Self::govern`].
+    /// Makes the ledger private, and returns the TLS flags that an auditor needs to read the ledger. Must be called
+    /// before [`Self::enable_governance`].
     ///
     /// # Errors
     /// If the cluster has no TLS, or the change does not take effect in time.
@@ -27,7 +28,7 @@ impl LocalCluster {
                     Err(status) => refusal = Problem::from(&status).message,
                 }
             }
-            // an election may be in progress
+            // Retry until the timeout, because an election may be in progress.
             if started.elapsed() > START_TIMEOUT {
                 return Err(LocalFault::Refused(format!("the ledger could not be made private: {refusal}")));
             }

@@ -16,7 +16,7 @@ use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection};
 use crate::cli::progress;
 use crate::cli::text::{CommandOutput, size};
 
-/// At a lower rate, one piece would take longer than a node waits for its reader.
+/// The minimum transfer rate. At a lower rate, reading one piece would exceed the node's timeout for slow readers.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 const STALE_WARNING: &str = "no endpoint could confirm with a majority that it is up to date, so this backup may be missing acknowledged \
  transactions. Compare the nodes with `seriatim admin status`, and back up the node that is furthest ahead";
@@ -43,7 +43,7 @@ pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> 
     let interrupted = || BackupFault::Interrupted { directory: arguments.directory.clone() };
     let received = tokio::select! {
         received = receive(endpoints, arguments, &mut writer) => received,
-        // the written files stay, as the message says
+        // The files written so far stay on disk, as the error message explains.
         () = crate::cli::signals::asked_to_stop(false) => Err(interrupted()),
     };
     let warning = received?;
@@ -57,8 +57,9 @@ pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> 
     Ok(CommandOutput { text: summary(&manifest, arguments), json })
 }
 
-/// Prefers a node that has applied everything acknowledged so far. After the loss of a majority there is none, and a backup of
-/// a survivor is needed most, so it is taken with a warning.
+/// Opens a backup stream, preferably from a node that has applied every acknowledged transaction. If the majority is
+/// lost, no node can confirm that, but a backup matters most then, so a surviving node is used and a warning is
+/// returned.
 async fn open(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPart>, Option<&'static str>), Problem> {
     let request = |mut admin: AdminConnection| async move { admin.backup(wire::BackupRequest::default()).await };
     let has_unconfirmed_node = &Cell::new(false);
@@ -111,8 +112,8 @@ async fn receive(
     }
 }
 
-/// A broken connection usually leaves the effect of a request unknown. A backup has no effect on the node, so the problem only
-/// says that the connection was lost.
+/// Reports a broken connection as `Unreachable` rather than as an unknown outcome, because a backup has no effect on
+/// the node.
 fn as_connection_lost(problem: &Problem) -> Problem {
     if matches!(problem.kind, ProblemKind::OutcomeUnknown | ProblemKind::Internal) {
         return Problem::new(ProblemKind::Unreachable, format!("the connection was lost: {}", problem.message));

@@ -1,6 +1,8 @@
-//! Changes that governors sign: prepared as a file, signed offline by one governor after another, and submitted by anybody.
+//! Configuration changes that governors must sign. A change is prepared as a file, signed offline by each governor, and
+//! can then be submitted by anyone.
 //!
-//! Invariant: every word of a file follows from the bytes that are signed, and a file with other words is refused.
+//! Invariant: a change file's description is derived entirely from the signed bytes, and a file with any other
+//! description is refused.
 
 mod edit;
 mod prepare;
@@ -27,7 +29,7 @@ pub(super) use status::governance_report;
 pub(in crate::cli) use status::member_steps;
 pub(super) use submit::{SubmitArguments, submit};
 
-/// A refusal whose message says what to do.
+/// Builds the error for a refused change. `reason` should include the remedy.
 fn refusal(why: impl ToString) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, why.to_string())
 }

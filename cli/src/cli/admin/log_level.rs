@@ -13,7 +13,7 @@ use crate::cli::endpoints::Endpoints;
 use crate::cli::http::{ServerTrust, send};
 use crate::cli::text::{CommandOutput, columns};
 
-/// A process that is silent for this long is listed as unreachable.
+/// A process that does not respond within this time is listed as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Show or change the log level of running processes. A change lasts until the process restarts

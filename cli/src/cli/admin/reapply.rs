@@ -109,7 +109,8 @@ fn changes_in(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
     Ok(files.iter().map(|file| changes_in(file)).collect::<Result<Vec<_>, _>>()?.concat())
 }
 
-/// Searches the repository from the restore point, or all of it if the cluster is not held.
+/// Searches the backup repository for lost policy changes, starting at the restore point. Without a restore hold, the
+/// whole repository is searched.
 async fn search(endpoints: &Endpoints, location: &str, key_file: Option<&Path>) -> Result<LostChanges, AdminFailure> {
     service::telemetry::init(LogFormat::Text);
     let repository = Repository::open(location, key_file).await.map_err(|fault| AdminFailure::Backup(fault.into()))?;

@@ -16,7 +16,7 @@ use crate::cli::progress;
 use crate::cli::text::{CommandOutput, columns, size};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a node may be unreachable during its pass, for example while it restarts its replica.
+/// How long a node may be unreachable during a scrub, for example while it restarts its replica.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Time between two progress lines if standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
@@ -42,11 +42,11 @@ enum ScrubResult {
     NotChecked(Problem),
 }
 
-/// The requested pass on one node.
+/// The progress of the requested scrub on one node.
 struct NodeScrub<'a> {
     member: &'a wire::Member,
     pass: u64,
-    /// The node's incidents before the pass.
+    /// The node's count of corruption incidents before the scrub started.
     incidents: u64,
     status: wire::IntegrityStatus,
     answered: Instant,
@@ -83,12 +83,13 @@ pub(super) async fn run(
 struct ScrubbedCluster<'a> {
     endpoints: &'a Endpoints,
     access: &'a Access,
-    /// The status of the node that the endpoints lead to.
+    /// The status of the node that was contacted through the configured endpoints.
     first: &'a wire::NodeStatus,
 }
 
 impl ScrubbedCluster<'_> {
-    /// A single endpoint is used as given, because the advertised address may not be reachable from here.
+    /// Returns the address at which to contact a member. A single configured endpoint is preferred for its node,
+    /// because the advertised address may not be reachable from here.
     fn address_of<'a>(&'a self, member: &'a wire::Member) -> &'a str {
         match self.endpoints.addresses.as_slice() {
             [only] if member.node == self.first.node => only,
@@ -152,7 +153,7 @@ impl ScrubbedCluster<'_> {
 impl NodeScrub<'_> {
     fn conclusion(&self) -> Option<ScrubResult> {
         let status = &self.status;
-        // a repair interrupts the pass, and may be over before the next poll
+        // A repair interrupts the scrub, and may finish before the next poll.
         let has_new_finding = status.incidents > self.incidents || status.is_repairing;
         let is_complete = status.last_pass >= self.pass;
         if (has_new_finding || is_complete) && !status.findings.is_empty() {
@@ -204,7 +205,7 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
     (CommandOutput { text: columns(&table) + &notes, json: json!({ "nodes": nodes }) }, code)
 }
 
-/// When each node last completed a pass.
+/// Formats the status line that shows when each node last completed a scrub.
 pub(super) fn summary<'a>(statuses: impl Iterator<Item = &'a wire::NodeStatus>) -> String {
     let describe = |status: &wire::NodeStatus| {
         let last = match status.integrity.as_ref().map(|integrity| integrity.last_pass_age_ms) {

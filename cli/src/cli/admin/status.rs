@@ -17,7 +17,7 @@ use super::governors::{certificate_warning, governance_report};
 use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, ask_one, failed_read};
 use crate::cli::text::{CommandOutput, columns, size};
 
-/// Scripts parse the status, so its terms cannot change.
+/// The help text that explains the terms in the status output. Scripts parse that output, so the terms cannot change.
 pub(super) const LEGEND: &str = "\
 Terms in the output:
   APPLIED       the last Raft log entry that the node has applied
@@ -50,7 +50,7 @@ pub(super) fn is_repairing(status: &wire::NodeStatus) -> bool {
     status.health == Health::Repairing.to_string()
 }
 
-/// The status of the asked node and of every member that it knows.
+/// Reports the status of the contacted node and of every member that it knows.
 pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
     let first = status_once_formed(endpoints).await?;
     let asked = &first;
@@ -74,7 +74,8 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Probl
     Ok(CommandOutput { text: status_text(&found, &first, &governance.text), json })
 }
 
-/// Members' addresses are often internal to a container network. A node can still get the statuses from there.
+/// Fetches the statuses of unreachable members through the contacted node. Members' addresses are often internal to a
+/// container network.
 async fn fill_in_unreachable(endpoints: &Endpoints, found: &mut [(wire::Member, Result<wire::NodeStatus, Problem>)]) {
     let is_unreachable =
         |status: &Result<_, Problem>| status.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Unreachable);
@@ -92,7 +93,7 @@ async fn fill_in_unreachable(endpoints: &Endpoints, found: &mut [(wire::Member, 
     }
 }
 
-/// The status of a member of the cluster of `asked`. Refuses that of another node that answers at the address.
+/// Fetches the status of a member of `contacted_node`'s cluster. Fails if a different node responds at `address`.
 pub(super) async fn member_status(
     access: &Access,
     address: &str,
@@ -257,7 +258,7 @@ fn pruning_text(status: &wire::NodeStatus) -> Option<String> {
     }
 }
 
-/// How long references are remembered, and which are forgotten.
+/// Describes how long references are retained, and the batch before which they were pruned.
 fn references_text(status: &wire::NodeStatus) -> String {
     let period = match status.keep_references_ms.zip(status.keep_history_ms) {
         _ if status.protocol < u32::from(Protocol::REFERENCES.number()) => {
@@ -274,7 +275,7 @@ fn references_text(status: &wire::NodeStatus) -> String {
     format!("remembered {period}; FORGOTTEN before batch {} ({until})", forgotten.before_batch)
 }
 
-/// The batch from which nodes refuse strangers and old copies of disks.
+/// Describes whether, and from which batch, nodes refuse unknown peers and rolled-back disks.
 fn guards_text(status: &wire::NodeStatus) -> String {
     const GUARDS: &str = "guards against strangers and old disks";
     match status.incarnation_first_batch {
@@ -286,7 +287,7 @@ fn guards_text(status: &wire::NodeStatus) -> String {
     }
 }
 
-/// Alarms come first, because an operator has to look into them.
+/// Formats the provers' section of the status. Alarms come first, because an operator must investigate them.
 fn proofs_text(proofs: &ProofStatus) -> String {
     let mut text = String::new();
     for prover in &proofs.provers {

@@ -16,9 +16,10 @@ use super::status::own_status;
 use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one, failed, failed_read};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A paused node delays each frame by this long.
+/// The timeout for one node's status. An unresponsive node delays each screen refresh by this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than a node waits for the other members' statuses.
+/// The timeout for statuses that are relayed through another node. It exceeds the time that the node waits for the
+/// other members.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(6);
 const RATES_MAX: usize = 40;
 const EVENTS_MAX: usize = 4;
@@ -32,7 +33,7 @@ struct ClusterView {
     statuses: BTreeMap<u64, wire::NodeStatus>,
     /// The members that have ever responded directly. The others may be on an internal network.
     direct: BTreeSet<u64>,
-    /// The ledger's size at the last poll with a response.
+    /// The time of the last successful poll, and the ledger's transaction count at that time.
     size: Option<(Instant, u64)>,
     /// Transactions per second, oldest first.
     rates: VecDeque<u64>,

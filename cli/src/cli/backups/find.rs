@@ -60,7 +60,7 @@ pub(in crate::cli) struct FindArguments {
 
 /// The transactions that were found, in log order.
 struct Found {
-    /// The id of their settlement, if they belong to exactly one.
+    /// The id of the settlement that the transactions belong to, if there is exactly one.
     subject: Option<Hash>,
     transactions: Vec<ArchivedTransaction>,
 }
@@ -135,7 +135,8 @@ impl FindArguments {
         Ok(Found { subject: Some(subject), transactions })
     }
 
-    /// A signed head that includes the transaction, and the cluster if the head came from there.
+    /// Returns a signed head that includes the transaction. Also returns a client if the head came from the cluster
+    /// rather than from the archive.
     async fn signed_head(
         &self,
         archive: &ArchiveReader,
@@ -245,7 +246,8 @@ impl FindArguments {
     }
 }
 
-/// What the nodes sign about the assets and signers of these transactions. `None` if that is required, and there are no nodes.
+/// Fetches the signed asset descriptions and policy statements for these transactions. Returns `None` if a policy
+/// statement is required but no node is available.
 async fn statements(
     proofs: &[TransactionProof],
     nodes: Option<&Client>,

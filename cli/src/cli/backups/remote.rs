@@ -15,13 +15,14 @@ use tls::timeout_excluding_lookup;
 
 use crate::cli::endpoints::{AdminConnection, ask_one};
 
-/// How long a node may take to report, which includes an election.
+/// How long a node may take to report its state, including the time for a leader election.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a head is requested until it has its signatures, and the pause in between. Nodes sign every 200 ms.
+/// The maximum number of polls for a majority-signed head, and the pause between polls. Nodes sign every 200 ms.
 const SIGNATURE_POLLS: (u32, Duration) = (10, Duration::from_millis(100));
 
-/// A head of this batch or a later one, if a majority of the voters sign one soon. The signatures are not verified.
+/// Waits briefly for a head at or after `batch` that a majority of the voters have signed. The signatures are not
+/// verified.
 pub(super) async fn majority_head(client: &Client, batch: u64) -> Result<Option<SignedHead>, Problem> {
     let voters = client.fetch_cluster().await?.members.iter().filter(|member| member.voter).count();
     for _ in 0..SIGNATURE_POLLS.0 {
@@ -34,7 +35,7 @@ pub(super) async fn majority_head(client: &Client, batch: u64) -> Result<Option<
     Ok(None)
 }
 
-/// The node that answers at an address.
+/// A connection to the node at one address, used as a backup source.
 #[derive(Clone)]
 pub(super) struct RemoteNode {
     address: String,
@@ -48,7 +49,8 @@ impl RemoteNode {
         Ok(Self { address: address.to_owned(), access: access.only(address), api })
     }
 
-    /// A new client on the same connection. It remembers no ledger: the repository decides which one is right.
+    /// Creates a fresh client on the same connection. The client has no cached ledger identity, because the repository
+    /// decides which ledger is correct.
     fn client(&self) -> Client {
         Client::builder().node(Arc::clone(&self.api)).contact(Duration::ZERO).connect().expect("it has one node")
     }
@@ -61,7 +63,7 @@ impl BackupNode for RemoteNode {
 
     async fn report(&self) -> Result<NodeReport, Problem> {
         let report = async {
-            // fails at once if nothing listens, while a client would try again
+            // A direct call fails immediately if nothing is listening, whereas the client would retry.
             self.api.get_cluster(wire::GetClusterRequest {}).await?;
             // a node that is behind may not know its incarnation yet
             let head = self.client().position(Consistency::Linearizable).await?;
@@ -99,7 +101,7 @@ impl BackupNode for RemoteNode {
     }
 
     async fn confirm_archive(&self, request: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
-        // also true of nodes that do not know the call
+        // Skip the call if no confirmation is needed. This also covers older nodes that do not support the call.
         if self.coverage().await?.archived_batch.is_none_or(|batch| batch >= request.last_batch) {
             return Ok(());
         }

@@ -17,7 +17,7 @@ pub(super) struct Reporter {
     pub(super) access: Access,
     pub(super) metrics: watch::Receiver<BackupMetrics>,
     pub(super) contents: watch::Receiver<wire::RepositoryReport>,
-    /// `None` for a single run, which has no health checks.
+    /// The process's health monitor, or `None` with `--once`, which runs no health checks.
     pub(super) health: Option<HealthMonitor>,
 }
 
@@ -28,7 +28,8 @@ impl Reporter {
         }
     }
 
-    /// A failed report does not affect the backup. Nodes may be down, or of a release that takes no reports.
+    /// Sends the backup status to every node. Failures are ignored, because a node may be down or too old to accept
+    /// reports.
     pub(super) async fn report(&self) {
         let (metrics, contents) = (*self.metrics.borrow(), self.contents.borrow().clone());
         let report = &wire::BackupReport {

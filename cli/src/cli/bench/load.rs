@@ -19,8 +19,9 @@ use super::run::{self, RunOptions, TargetCluster};
 use crate::cli::endpoints::TlsArgs;
 use crate::cli::{fresh_run, output, typed};
 
-/// Limits of the number of pairs in an open loop, which is otherwise one second of arrivals. With fewer pairs, their number would
-/// limit the rate when latency is low. With more, endowing them would take longer than the run.
+/// The minimum and maximum default number of pairs in an open loop. Within these bounds, the default covers one second
+/// of arrivals. Fewer pairs would limit the rate when latency is low, and funding more pairs would take longer than the
+/// run.
 const PAIRS: (u32, u32) = (64, 8_192);
 
 const EXAMPLES: &str = "\
@@ -227,7 +228,8 @@ impl LoadArguments {
     }
 }
 
-/// Below 5 %, a quota would be shorter than the kernel's minimum of a millisecond per period.
+/// Parses a CPU quota in percent. Below 5 %, the quota would be less than the kernel's minimum of one millisecond per
+/// period.
 fn cpu_percent(text: &str) -> Result<u16, &'static str> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse().ok();
     percent

@@ -30,13 +30,13 @@ pub enum TargetCluster {
         validators: u8,
         /// Number of prover processes.
         provers: u8,
-        /// Whether connections are secured.
+        /// Whether connections use TLS.
         tls: bool,
-        /// Whether it has governors, and requires two certificates.
+        /// Whether the cluster has governors and requires two validator certificates.
         governors: bool,
-        /// Whether its ledger is private.
+        /// Whether the ledger is private.
         private: bool,
-        /// The limit of each process, in percent of one core.
+        /// The CPU limit of each process, in percent of one core.
         cpu_quota: Option<u16>,
         /// The emulated sites.
         topology: Box<Topology>,
@@ -50,7 +50,7 @@ pub enum TargetCluster {
 pub struct RunOptions {
     /// Whether to audit the end state.
     pub audited: bool,
-    /// Whether to show progress and a live view.
+    /// Whether to show progress and a continuously updated view of the cluster.
     pub shown: bool,
 }
 

@@ -30,7 +30,7 @@ pub(super) fn of_local(cluster: &LocalCluster) -> MetricSources {
         .collect()
 }
 
-/// The members, as the first node that answers names them.
+/// Returns the names and HTTP addresses of the cluster's members, according to the first node that responds.
 pub(super) async fn of_running(nodes: &Access) -> MetricSources {
     let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
     for address in &nodes.addresses {
@@ -41,7 +41,7 @@ pub(super) async fn of_running(nodes: &Access) -> MetricSources {
     Vec::new()
 }
 
-/// Samples at `begin`, after each minute, and after `length`.
+/// Samples the stage metrics of every process at `begin`, after each minute, and at the end of `duration`.
 pub(super) async fn sample(
     access: Access,
     sources: MetricSources,

@@ -1,4 +1,5 @@
-//! `seriatim demo day`: plays a settlement day at a desk, kills the desk and the leader meanwhile, and checks the books.
+//! `seriatim demo day`: simulates a settlement day at a desk, kills the desk and the leader during the day, and then
+//! reconciles the balances.
 
 mod books;
 mod desk_client;
@@ -16,11 +17,11 @@ use crate::cli::{progress, signals};
 use desk_client::DeskClient;
 use plan::{ASSETS, DEPOSITORY, DayPlan, FIRMS};
 
-/// Instructions in one request.
+/// The number of instructions sent in each request.
 const REQUEST_INSTRUCTIONS: usize = 200;
-/// A process is killed this long after the work has begun that it is to interrupt.
+/// The delay between starting to submit the second half of the instructions and killing the desk.
 const KILL_AFTER: Duration = Duration::from_millis(300);
-/// Nothing more settles once the sums have stayed the same for this long. Netting takes less.
+/// Settlement is considered finished once the day's totals are unchanged for this long. A netting run takes less time.
 const QUIET: Duration = Duration::from_secs(6);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
@@ -49,13 +50,13 @@ pub(super) struct DayArguments {
 #[derive(Debug, Serialize)]
 struct DayReport {
     trades: u16,
-    /// The desk's sums before the funds of noon, and in the end.
+    /// The desk's totals before the noon funding. `evening` has the totals at the end of the day.
     morning: Value,
     evening: Value,
     faults: Vec<String>,
-    /// The movements in all statements.
+    /// The total number of movements in the firms' statements.
     movements: usize,
-    /// What is wrong with the books.
+    /// The discrepancies that reconciliation found.
     problems: Vec<String>,
     page: String,
 }
@@ -64,7 +65,7 @@ pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
     let mut stopping = std::pin::pin!(signals::asked_to_stop(false));
     let (cluster, report) = tokio::select! {
         finished = Box::pin(play(arguments)) => finished?,
-        // dropping the run removes its cluster
+        // Cancelling the demo stops and removes its cluster.
         () = &mut stopping => return Ok(signals::interrupted()),
     };
     if arguments.json {
@@ -125,7 +126,8 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     Ok((cluster, DayReport { trades, morning, evening, faults, movements, problems, page }))
 }
 
-/// Makes the firms and the assets. Returns a caller other than the administrator, who can then approve on the page.
+/// Creates the firms and the assets. Returns a client with a back-office token, so that the administrator can approve
+/// its instructions in the web UI.
 async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
     for name in FIRMS.into_iter().chain([DEPOSITORY]) {
         desk.post("parties", &json!({ "name": name })).await?;
@@ -139,7 +141,7 @@ async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
     Ok(desk.with_token(token["secret"].as_str().unwrap_or_default()))
 }
 
-/// Returns the day's sums once nothing more settles.
+/// Waits until no more instructions settle, and returns the day's totals.
 async fn until_quiet(desk: &DeskClient, what: &'static str) -> anyhow::Result<Value> {
     let (bar, mut sums, mut changed_at) = (progress::bar(what, "instructions"), Value::Null, Instant::now());
     while changed_at.elapsed() < QUIET {
@@ -155,7 +157,7 @@ async fn until_quiet(desk: &DeskClient, what: &'static str) -> anyhow::Result<Va
     Ok(sums)
 }
 
-/// Each state with its instructions, and the matched ones among them.
+/// Yields each instruction state with its number of instructions and its number of matched instructions.
 fn states(sums: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
     sums["states"].as_array().into_iter().flatten().map(|sum| {
         let number = |field: &str| sum[field].as_u64().unwrap_or_default();

@@ -9,17 +9,17 @@ use ledger::{AssetType, Quantity, Rejection, TransactionId};
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The races that have ended, each with exactly one winner.
+/// The results of the completed double-spend races, each of which had exactly one winner.
 pub(super) struct Races {
-    /// The issuance and the winner of each race.
+    /// The ids of the issuance and of the winning payment of each race.
     committed: Vec<TransactionId>,
     supply: Vec<(AssetType, Quantity)>,
-    /// The batch of the first winner.
+    /// The batch that contains the winning payment of the first race.
     first_batch: Option<u64>,
 }
 
 impl Races {
-    /// Reports the races, and includes them in what the audit has to confirm.
+    /// Prints the number of races, and adds their transactions and supply to the state that the audit verifies.
     pub(super) fn add_to(self, traded: &mut ::bench::trade::Traded) {
         if let Some(batch) = self.first_batch {
             eprintln!(

@@ -1,4 +1,4 @@
-//! Alice and Bob of the manual. The desk adds them, as it does for the button on its page.
+//! Creates the manual's example parties, Alice and Bob, through the same desk route as the button in the web UI.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use crate::cli::http::{ServerTrust, send};
 
 /// Where `seriatim desk` looks for keys by default.
 pub(super) const KEYS: &str = "data/desk/keys";
-/// A copy of the trust file, which outlives a temporary ledger.
+/// The path of a copy of the trust file that outlives a temporary ledger.
 const TRUST: &str = "data/dev-trust.toml";
 /// Each party, and the symbol that it issues.
 const PARTIES: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
@@ -38,7 +38,8 @@ pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
     Ok(keys.0)
 }
 
-/// A new ledger has none of the policy changes that were made on the previous one, so the founding key is valid again.
+/// Renames a party file that is left over from an earlier development ledger. The new ledger has none of the file's
+/// policy changes, so the founding key is valid again.
 fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
     let Ok(file) = PartyFile::load(path) else { return Ok(()) };
     anyhow::ensure!(
@@ -54,7 +55,7 @@ fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the example's names where the wallet looks for them. The user's other entries stay.
+/// Adds the example parties and assets to the wallet's address book, preserving the user's other entries.
 fn write_address_book() -> anyhow::Result<()> {
     let (path, mut book) = (Path::new(KEYS).join(AddressBook::FILE), AddressBook::default());
     for (name, symbol) in PARTIES {
@@ -69,7 +70,8 @@ fn write_address_book() -> anyhow::Result<()> {
     Ok(book.save(&path)?)
 }
 
-/// Safe to repeat.
+/// Asks the desk to create the example parties and assets, then writes the trust file copy and the address book.
+/// Idempotent.
 pub(super) async fn add(
     cluster: &LocalCluster,
     desk: Option<&LocalDesk>,

@@ -16,7 +16,8 @@ use super::ClusterState;
 use super::repository::RepositoryReading;
 use crate::cli::admin::member_steps;
 
-/// A certificate that expires sooner is a finding, and `seriatim init` renews it. Processes warn only after half of this period.
+/// A certificate that expires within this period is reported as a finding, and `seriatim init` renews it. Running
+/// processes warn only during the last half of the period.
 pub(in crate::cli) const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -52,17 +53,17 @@ pub(super) struct Evidence<'a> {
     pub(super) state: &'a ClusterState,
     /// The certificates on this machine, with their expiry. `None` marks an unusable certificate.
     pub(super) certificates: &'a [(String, Option<SystemTime>)],
-    /// The number of voters in the deployment's description; 0 without one.
+    /// The number of voters in `deployment.toml`, or 0 if there is no deployment directory.
     pub(super) planned_voters: usize,
     pub(super) deployment: Option<&'a crate::cli::init::Deployment>,
     pub(super) repository: &'a RepositoryReading,
-    /// The offline copy of the backup key, if it is at hand.
+    /// The path of the offline copy of the backup key, if available.
     pub(super) offline_key: Option<&'a Path>,
     pub(super) now: SystemTime,
 }
 
 pub(super) struct Outcome {
-    /// What was measured, whether or not the check has passed.
+    /// A summary of the observed state, which is shown whether or not the check passed.
     pub(super) summary: String,
     pub(super) findings: Vec<Finding>,
 }
@@ -88,7 +89,8 @@ impl Check {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// An operator who does without backups or provers has also accepted the checks that depend on them.
+    /// Whether accepting the findings of `accepted` also accepts this check. Accepting missing backups or provers
+    /// covers the checks that depend on them.
     pub(super) fn is_accepted_by(self, accepted: Self) -> bool {
         self == accepted
             || matches!(
@@ -116,7 +118,8 @@ impl Check {
         outcome
     }
 
-    /// The check that lists a health condition of a node. `None` if a check already reports its cause.
+    /// Returns the check that reports a node's health condition, or `None` if a check already reports the condition's
+    /// cause.
     fn of_condition(name: &str) -> Option<Self> {
         match name {
             "certificate_expiring" | "certificate_expired" | "archive_gap" => None,

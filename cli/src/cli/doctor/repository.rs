@@ -9,7 +9,8 @@ use tokio::time::timeout;
 
 use crate::cli::init::DeploymentDirectory;
 
-/// Short, because the storage may be reachable only from within the cluster.
+/// The timeout for opening the repository. It is short because the storage may be reachable only from within the
+/// cluster.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -18,11 +19,12 @@ pub(super) enum RepositoryReading {
     Read(wire::RepositoryReport),
     /// The storage responded, but the repository is missing, corrupt or has another key.
     Unusable(String),
-    /// This machine has no access, so the backup process's report counts.
+    /// This machine cannot access the repository, so the checks use the backup process's report instead.
     Inaccessible,
 }
 
-/// The repository's location, key file and storage settings, until the storage has proved inaccessible.
+/// Reads the backup repository. Holds its location, key file and storage settings, or `None` once the storage is known
+/// to be inaccessible.
 pub(super) struct RepositoryReader(Option<(String, PathBuf, StorageSettings)>);
 
 impl RepositoryReader {

@@ -34,7 +34,7 @@ impl ClusterState {
             MemberState { node: member.node, is_voter: member.voter, status: found.status.ok_or(found.problem) }
         };
         let members: Vec<MemberState> = cluster.members.into_iter().map(member).collect();
-        // without a leader, a node's own settings are all that there is to check
+        // Without a majority, fall back to the contacted node's local copy of the settings.
         let ready = members.iter().filter(|member| member.is_voter && member.fault().is_none()).count();
         let has_majority = 2 * ready > members.iter().filter(|member| member.is_voter).count();
         let consistency = if has_majority { Consistency::Linearizable } else { Consistency::Local };
@@ -49,7 +49,7 @@ impl ClusterState {
         supported.min().filter(|newest| *newest > u32::from(self.governance.settings.protocol.number()))
     }
 
-    /// The status of the member that has applied the most. A node that is catching up would report its own lag.
+    /// The status of the member with the highest applied index. A node that is catching up would report stale values.
     pub(super) fn newest_status(&self) -> Option<&wire::NodeStatus> {
         self.statuses().max_by_key(|status| status.applied_index)
     }
@@ -63,7 +63,7 @@ impl ClusterState {
         (1..=earliest.saturating_sub(1)).into()
     }
 
-    /// Whether the nodes have every batch, and will keep it.
+    /// Whether the nodes still have every batch, and pruning is disabled.
     pub(super) fn retains_everything(&self) -> bool {
         self.governance.settings.keep_history_ms.is_none() && self.pruned_batches().is_empty()
     }
@@ -75,7 +75,8 @@ impl ClusterState {
 }
 
 impl MemberState {
-    /// Why the member does not serve clients, as the predicate of a sentence. `None` if it is ready.
+    /// Returns why the member cannot serve clients, as a phrase such as "is not ready (…)". Returns `None` if the
+    /// member is ready.
     pub(in crate::cli) fn fault(&self) -> Option<String> {
         match &self.status {
             Ok(status) if status.health == Health::Ready.to_string() => None,

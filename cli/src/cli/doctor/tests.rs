@@ -25,7 +25,7 @@ fn health(conditions: &[&str], days_left: Option<u64>) -> Option<wire::HealthDet
     })
 }
 
-/// The key check of a new repository.
+/// Creates a temporary repository with `key_file`, and returns its key check value.
 fn key_check(key_file: Option<&Path>) -> bytes::Bytes {
     let directory = tempfile::tempdir().unwrap();
     let inspect = async {
@@ -49,7 +49,7 @@ fn complete_archive() -> wire::RepositoryReport {
     }
 }
 
-/// A ledger of nine batches, of which three are pruned.
+/// A cluster state that passes every check. Its ledger has nine batches, of which three are pruned.
 fn hardened() -> ClusterState {
     let key = |number| Party::from_bytes([number; 32]);
     let mut settings = GovernedSettings::ungoverned(&Configuration::genesis(), [1; 16], [], None);

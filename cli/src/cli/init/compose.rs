@@ -5,7 +5,7 @@ use super::settings_file::{archive_variables, settings, update};
 use super::storage::Storage;
 
 pub(super) const FILE: &str = "compose.env";
-/// In `secrets/`: the storage variables with the paths that the containers see.
+/// The file in `secrets/` that holds the storage variables, with paths as the containers see them.
 const CONTAINER_STORAGE: &str = "container-storage.env";
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! `seriatim copy-secrets`: copies the files of `seriatim init` into a container's volume.
 //!
-//! Only the operator may read those files on the host, and the image has no shell with which to copy them.
+//! The command exists because only the operator may read the secrets on the host, and the container image has no shell
+//! with which to copy them.
 
 use std::fs;
 use std::io::Write;
@@ -38,7 +39,7 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<usize> {
         let entry = entry?;
         if entry.path().is_file() {
             let content = fs::read(entry.path())?;
-            // certificates are public, and Prometheus reads the CA's as another user
+            // Certificates are public, and Prometheus, which runs as another user, needs to read the CA certificate.
             let mode = if entry.path().extension().is_some_and(|it| it == "crt") { 0o644 } else { 0o600 };
             seams::files::replace_by(&to.join(entry.file_name()), mode, |file| {
                 file.write_all(&content)?;

@@ -1,4 +1,4 @@
-//! The choices that describe a deployment, and the layout of its directory.
+//! A deployment's settings, and the layout of its directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ use crate::cli::governor_key::GovernorKey;
 use crate::cli::typed;
 
 pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
-/// The version of the file's format.
+/// The format version of `deployment.toml`.
 pub(super) const FORMAT: u32 = 1;
 /// The value of `backups` that stands for the backup process's own volume. A suffix selects another repository there.
 pub(super) const VOLUME: &str = "volume";
@@ -37,12 +37,12 @@ pub(super) const OFFLINE_BACKUP_KEY: &str = "offline/backup.key";
 pub(super) const VALIDATOR_KEY: &str = "secrets/keys/validator/validator.key";
 pub(super) const PROVER_KEY: &str = "secrets/keys/prover/prover.key";
 pub(super) const SECOND_PROVER_KEY: &str = "secrets/keys/prover-2/prover.key";
-/// The files that every reader of the repository needs. Containers see them in `/keys`.
+/// The directory of the secrets that are needed to read the backup repository. Containers mount it at `/keys`.
 pub(super) const BACKUP_SECRETS: &str = "secrets/keys/backups";
 pub(super) const BACKUP_KEY: &str = "secrets/keys/backups/backup.key";
 pub(super) const PREVIOUS_BACKUP_KEY: &str = "secrets/keys/backups/previous-backup.key";
 pub(super) const STORAGE_ENV: &str = "secrets/storage.env";
-/// Where the CA's certificate stays when its key is offline.
+/// The copy of the CA certificate that stays in the deployment directory after the CA's key is moved offline.
 pub(super) const CA_CERTIFICATE: &str = "ca.crt";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -89,19 +89,19 @@ pub(in crate::cli) struct Deployment {
     pub(super) has_previous_key: bool,
     pub(in crate::cli) private: bool,
     pub(super) keep_history: String,
-    /// Until when the nodes may form the cluster; `None` once a node was replaced.
+    /// The deadline for the nodes to form the cluster. `None` once a node has been replaced.
     pub(super) initialize_until: Option<String>,
     /// Whether the cluster is known to exist.
     #[serde(rename = "formed")]
     pub(super) is_formed: bool,
-    /// The operator's addresses of the nodes, if they differ from the platform's defaults.
+    /// The addresses at which the operator reaches the nodes, if they differ from the platform's defaults.
     pub(super) endpoints: Vec<String>,
     /// The checks of `seriatim doctor` whose findings the operator has accepted.
     pub(super) accept: Vec<Check>,
 }
 
 impl Deployment {
-    /// `None` if the directory holds no deployment.
+    /// Reads `deployment.toml`, including the operator's edits. Returns `None` if the directory holds no deployment.
     pub(super) fn read(directory: &Path) -> anyhow::Result<Option<Self>> {
         Ok(super::edits::read(directory)?.map(|(_, edited)| edited))
     }
@@ -205,7 +205,7 @@ impl Deployment {
         self.governors.iter().map(|key| key.parse().map_err(anyhow::Error::msg)).collect()
     }
 
-    /// `None` if the operator has declined governors.
+    /// Validates and returns the governors' quorum, or `None` if the operator has declined governors.
     pub(in crate::cli) fn governors(&self) -> anyhow::Result<Option<Quorum>> {
         if self.governors.is_empty() {
             return Ok(None);
@@ -223,12 +223,12 @@ impl Deployment {
         Ok(Some(Quorum::new(self.governors_required, keys)))
     }
 
-    /// `None` if history is never pruned.
+    /// Parses the retention period of history. Returns `None` if history is never pruned.
     pub(in crate::cli) fn keep_history(&self) -> anyhow::Result<Option<Duration>> {
         if self.keep_history == EVERYTHING {
             return Ok(None);
         }
-        // `12m` could be meant as months, and pruned history is gone
+        // Refuse the unit `m`, because `12m` could be meant as months, and pruned history cannot be recovered.
         let time =
             humantime::parse_duration(&self.keep_history).ok().filter(|_| !self.keep_history.ends_with(['m', 'M']));
         let shortest = Duration::from_millis(KEEP_HISTORY_MS_MIN);
@@ -276,7 +276,8 @@ impl Deployment {
         self.backups.is_some() && self.keep_log.is_some()
     }
 
-    /// Whether a node with an empty disk must refuse the ledger's state from a single member.
+    /// Whether the node in `slot` joins an existing governed ledger, and so must not accept a state transfer that only
+    /// one member has signed.
     pub(super) const fn joins_governed_ledger(&self, slot: usize) -> bool {
         !self.governors.is_empty() && (self.initialize_until.is_none() || slot > self.founders)
     }
@@ -286,20 +287,23 @@ impl Deployment {
         let hosts = match self.platform {
             Platform::Compose => ["prover", "prover-2"],
             Platform::Helm => ["seriatim-prover", "seriatim-prover-2"],
-            // Neither moves when the cluster grows. The second is beside the backups, so it can read a local repository.
+            // Neither prover moves when the cluster grows. The second prover shares the backup host, so that it can
+            // read a local repository.
             Platform::Package => [self.hosts[self.founders - 1].as_str(), self.hosts[0].as_str()],
         };
         let count = if self.prover { 1 + usize::from(self.second_prover) } else { 0 };
         [PROVER_KEY, SECOND_PROVER_KEY].into_iter().zip(hosts).take(count).collect()
     }
 
-    /// The files of the keys that the ledger has to list. Hosts with the package run no separate validators.
+    /// The validator and prover key files whose keys must be registered on the ledger. A package deployment runs no
+    /// separate validators.
     pub(super) fn signing_keys(&self) -> Vec<&'static str> {
         let validator = (self.platform != Platform::Package).then_some(VALIDATOR_KEY);
         validator.into_iter().chain(self.provers().into_iter().map(|(key, _)| key)).collect()
     }
 
-    /// Whether the two differ in settings that the ledger stores, which new files alone cannot change.
+    /// Whether `self` and `other` differ in settings that are stored on the ledger, and that rewriting files therefore
+    /// cannot change.
     pub(super) fn has_other_ledger_settings(&self, other: &Self) -> bool {
         let stored = |it: &Self| {
             let quorums = (it.governors.clone(), it.governors_required, it.certificates_required, it.second_prover);
@@ -419,7 +423,7 @@ impl DeploymentDirectory {
         let directory = Self { root: absolute(path)?, deployment };
         if is_new {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
-            // an interrupted first run leaves only these
+            // These are the only entries that an interrupted first run can leave behind.
             let own = [".gitignore", "offline", "secrets", CA_CERTIFICATE];
             for entry in fs::read_dir(path)? {
                 let name = entry?.file_name();
@@ -446,7 +450,7 @@ impl DeploymentDirectory {
         if name.is_empty() { self.root.clone() } else { self.root.join(name) }
     }
 
-    /// As [`Self::path`], for a shell command or a file of variables.
+    /// Returns [`Self::path`] quoted for use in a shell command or an environment file.
     pub(in crate::cli) fn quoted(&self, name: &str) -> String {
         super::settings_file::quoted(&self.path(name).to_string_lossy())
     }
@@ -470,7 +474,7 @@ impl DeploymentDirectory {
         Files { authority: file("ca.crt"), own: Some(OwnFiles { certificate: file("tls.crt"), key: file("tls.key") }) }
     }
 
-    /// The nodes and the operator's certificate, unless the command line names others.
+    /// Returns the deployment's endpoints and operator certificate, unless the command line overrides them.
     pub(in crate::cli) fn endpoints(&self, given: Endpoints) -> Endpoints {
         let tls = self.deployment.tls.then(|| self.tls_files("operator"));
         given.or_deployed(&self.deployment.ledger, self.deployment.operator_endpoints(), tls)
@@ -489,7 +493,7 @@ impl DeploymentDirectory {
         Some((location, self.path(BACKUP_KEY), StorageSettings::from_variables(variables)))
     }
 
-    /// The files that belong offline, and are still here.
+    /// Lists the key files that belong in offline storage but are still in the directory.
     pub(super) fn offline_files(&self) -> Vec<PathBuf> {
         let files = [format!("{AUTHORITY}/ca.key"), OFFLINE_BACKUP_KEY.to_owned()];
         files.iter().map(|file| self.path(file)).filter(|path| path.exists()).collect()

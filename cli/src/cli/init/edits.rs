@@ -1,5 +1,5 @@
-//! `deployment.toml` as a file that operators edit. `secrets/applied.toml` records what `init` last applied, so that an edit can
-//! be checked like an option.
+//! Reads and writes `deployment.toml`, which operators may edit. `secrets/applied.toml` records the settings that
+//! `init` last applied, so that an edit can be validated like the equivalent option.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -13,7 +13,8 @@ use super::options::DeploymentOptions;
 const APPLIED_FILE: &str = "secrets/applied.toml";
 const HEADER: &str = "# Written by `seriatim init`. After you edit this file, repeat `seriatim init DIRECTORY`.\n";
 
-/// The deployment that was last applied, and the same with the operator's edits. `None` if the directory holds no deployment.
+/// Returns the last applied deployment, and that deployment with the operator's edits. Returns `None` if the directory
+/// holds no deployment.
 pub(super) fn read(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
     let Some(edited) = parse(&directory.join(DEPLOYMENT_FILE))? else { return Ok(None) };
     let applied = parse(&directory.join(APPLIED_FILE))?.unwrap_or_else(|| inferred(directory, &edited));
@@ -34,7 +35,8 @@ fn parse(path: &Path) -> anyhow::Result<Option<Deployment>> {
     }
 }
 
-/// Release 0.4.0 kept no record, but its generated files show the settings that can never change.
+/// Infers the last applied deployment for a directory of release 0.4.0, which wrote no `applied.toml`. The generated
+/// files reveal the immutable settings.
 fn inferred(directory: &Path, edited: &Deployment) -> Deployment {
     let Ok(variables) = seams::files::read_text(&directory.join("operator.env")) else { return edited.clone() };
     let ledger = variables.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
@@ -53,7 +55,7 @@ impl DeploymentDirectory {
         self.save_with(&self.deployment)
     }
 
-    /// Records that the cluster exists. Edits that `init` has not applied yet remain edits.
+    /// Records that the cluster exists, without marking the operator's pending edits as applied.
     pub(super) fn mark_formed(&mut self) -> anyhow::Result<()> {
         self.deployment.is_formed = true;
         let applied = read(&self.path(""))?.map_or_else(|| self.deployment.clone(), |(applied, _)| applied);
@@ -73,7 +75,7 @@ impl DeploymentDirectory {
     }
 }
 
-/// The old text with the new values. Unchanged values keep their spelling, and every comment survives.
+/// Merges the values of the TOML text `new` into `old`, preserving all comments and the formatting of unchanged values.
 fn merged(old: &str, new: &str) -> anyhow::Result<String> {
     let (before, after): (toml::Table, toml::Table) = (old.parse()?, new.parse()?);
     let (mut file, values): (DocumentMut, DocumentMut) = (old.parse()?, new.parse()?);

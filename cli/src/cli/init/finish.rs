@@ -84,7 +84,7 @@ struct Setup<'a> {
 }
 
 impl Setup<'_> {
-    /// Reads the cluster's state until `obstacle` finds nothing to wait for.
+    /// Polls the cluster's state until `reason_to_wait` returns `None`.
     async fn wait_for(&self, obstacle: impl Fn(&ClusterState) -> Option<String>) -> anyhow::Result<ClusterState> {
         let (started, mut reported) = (Instant::now(), String::new());
         loop {
@@ -115,7 +115,8 @@ impl Setup<'_> {
         }
     }
 
-    /// The governors approve the voters, so all of them must have joined before the appointment.
+    /// Returns a reason to wait unless exactly the planned nodes are ready voters. All nodes must join before the
+    /// appointment, in which the governors approve the voters.
     fn missing_voters(&self, state: &ClusterState) -> Option<String> {
         let settings = &state.governance.settings;
         if settings.has_governors() {
@@ -133,7 +134,8 @@ impl Setup<'_> {
         state.members.iter().find_map(|member| Some(format!("node {} {}", member.node, member.fault()?)))
     }
 
-    /// Fails if somebody else has appointed the first governors. Later changes are the governors' own decisions.
+    /// Fails if the ledger's first governors differ from those in `deployment.toml`. Later changes are accepted,
+    /// because the governors signed them.
     fn check_governors(&self, state: &ClusterState) -> anyhow::Result<()> {
         let (governance, deployment) = (&state.governance, &self.directory.deployment);
         ensure!(
@@ -148,9 +150,10 @@ impl Setup<'_> {
         Ok(())
     }
 
-    /// A new cluster activates the newest protocol version itself, but gives up if its formation stalls.
+    /// Activates the newest protocol version on a new cluster. A cluster normally does this itself, but gives up if its
+    /// formation stalls.
     async fn raise_protocol(&self, state: &ClusterState) -> anyhow::Result<()> {
-        // later, raising the version is a step of an upgrade, and the operator decides when to take it
+        // On an existing cluster, raising the version is an upgrade step that the operator must decide to take.
         if self.directory.deployment.is_formed || state.inactive_protocol().is_none() {
             return Ok(());
         }
@@ -173,7 +176,7 @@ impl Setup<'_> {
             let request = wire::ConfigureProversRequest { add, ..Default::default() };
             self.report(configure_provers(endpoints, request).await)?;
         }
-        // before history is limited, so that no batch is pruned unarchived
+        // Make pruning wait for the archive before setting a retention period, so that no unarchived batch is pruned.
         if deployment.has_archive() && !settings.waits_for_archive {
             let request = wire::PruneUnarchivedRequest { is_allowed: false };
             let ask = |mut admin: AdminConnection| async move { admin.prune_unarchived(request).await };
@@ -201,7 +204,7 @@ impl Setup<'_> {
         Ok(keys.iter().map(Key::party).filter(|key| !settings.provers.keys.contains(key)).collect())
     }
 
-    /// How the ledger still differs from the deployment, each with the `admin` command that changes it.
+    /// Lists the ledger's remaining differences from the deployment, each with the `admin` command that resolves it.
     fn differences(&self, settings: &GovernedSettings) -> anyhow::Result<Vec<(&'static str, String)>> {
         let (deployment, provers) = (&self.directory.deployment, self.unregistered_provers(settings)?);
         let mut found: Vec<_> =
@@ -218,7 +221,8 @@ impl Setup<'_> {
         Ok(found)
     }
 
-    /// Requires the validator certificates and appoints the governors, once that cannot stop settlement.
+    /// Waits until every node reaches enough validators, then raises the required number of certificates and appoints
+    /// the governors.
     async fn harden(&self) -> anyhow::Result<Appointment> {
         let deployment = &self.directory.deployment;
         let required = deployment.certificates_required;
@@ -259,7 +263,7 @@ fn is_transient(problem: &Problem) -> bool {
     (problem.retry() != Retry::Never || problem.kind == ProblemKind::NotInitialized) && !is_refused
 }
 
-/// The first node that could not obtain this many validator certificates.
+/// Describes the first node that cannot obtain `required` validator certificates, if there is one.
 fn shortage(state: &ClusterState, required: u16) -> Option<String> {
     let settings = &state.governance.settings;
     state.statuses().find_map(|status| {

@@ -16,8 +16,8 @@ const SECRETS: &str = "secrets.yaml";
 const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in overrides.yaml.\n";
 const OVERRIDES: &str = "overrides.yaml";
 const OVERRIDES_HEADER: &str = "# Your own values for deploy/kubernetes/chart. They take precedence, and `seriatim init` never rewrites this file.\n";
-/// The time limit once the nodes may no longer form a cluster. Without a limit, the chart would restart every node when one
-/// of them gets a new id.
+/// The value of `initializeUntil` once the nodes may no longer form a cluster. Without a value, the chart would restart
+/// every node when one node gets a new id.
 const EXPIRED: &str = "1970-01-01T00:00:00Z";
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
@@ -86,7 +86,7 @@ pub(super) fn storage_port(settings: &StorageSettings, location: &str) -> u16 {
     endpoint.map_or(443, |uri| uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 }))
 }
 
-/// The files of each Secret.
+/// Builds the files of each Kubernetes Secret, keyed by the Secret's name.
 fn secrets(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<Value> {
     let deployment = &directory.deployment;
     let mut secrets = json!({
@@ -123,7 +123,7 @@ fn secrets(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result
     Ok(secrets)
 }
 
-/// Maps in block style, and all other values as JSON, which is also YAML.
+/// Renders a map as YAML. Nested maps use block style, and other values are written as JSON, which is valid YAML.
 fn yaml(map: &Value, depth: usize) -> String {
     let entry = |(name, value): (&String, &Value)| match value.as_object().filter(|map| !map.is_empty()) {
         Some(_) => format!("{}{name}:\n{}", "  ".repeat(depth), yaml(value, depth + 1)),

@@ -13,11 +13,12 @@ use super::deployment::{
 };
 use super::secrets::check_authority;
 
-/// Has the same layout as the deployment's directory.
+/// The directory of the offline copies, which mirrors the layout of the deployment directory.
 pub(super) const COPIES: &str = "offline/deployment";
-/// Identifies what was last copied, while `offline/` is away.
+/// The file with a digest of the files last copied to `offline/`. It reveals stale copies while `offline/` is stored
+/// elsewhere.
 const DIGEST: &str = "secrets/offline.digest";
-/// The public key of the backup key that is in use, by which a replaced key is noticed.
+/// The file that records the public key of the current backup key, so that a replaced key is detected.
 const KEY_RECORD: &str = "secrets/backup-key.public";
 
 /// The public key of a key file; `None` if there is no such file.
@@ -86,7 +87,7 @@ fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
 
 /// Brings `offline/` up to date if it is present. Returns a warning if the operator has to act.
 pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::Result<Option<String>> {
-    // The private keys of an earlier release's deployment stay where they are, until it opts in with --keep-log.
+    // For a deployment from an earlier release, private keys are not copied until the operator opts in with --keep-log.
     let has_copies = is_new
         || directory.deployment.keep_log.is_some()
         || [COPIES, DIGEST].iter().any(|file| directory.path(file).exists());
@@ -116,7 +117,7 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
     let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
     match files.try_for_each(|file| copy_out(directory, file, &format!("{COPIES}/{file}"))) {
         Ok(()) => directory.write(DIGEST, &digest).map(|()| warning),
-        // offline storage may be mounted read-only for a renewal
+        // Only warn, because offline storage may be mounted read-only for a certificate renewal.
         Err(fault) => Ok(Some(format!(
             "{} is out of date ({fault:#}): make it writable, and repeat `seriatim init`",
             place.display()
@@ -174,7 +175,8 @@ fn copied_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<V
     Ok(files)
 }
 
-/// Covers what a restore needs. The operator's other settings can change without a trip to offline storage.
+/// Hashes the keys and settings that a restore needs. Other settings are excluded, so that changing them needs no
+/// access to offline storage.
 fn digest(directory: &DeploymentDirectory, files: &[String]) -> anyhow::Result<String> {
     let Deployment { backups, keep_log, .. } = &directory.deployment;
     let mut parts = [backups, keep_log].map(|part| part.clone().unwrap_or_default()).to_vec();

@@ -114,7 +114,7 @@ impl DeploymentOptions {
                 deployment.extra_names.push(name);
             }
         }
-        // an unchanged time keeps the settings unchanged, so that applying them restarts no node
+        // Leave an unexpired deadline unchanged, so that reapplying the settings restarts no node.
         let until = deployment.initialize_until.as_deref().and_then(|until| humantime::parse_rfc3339(until).ok());
         if !deployment.is_formed && until.is_none_or(|until| until <= now) {
             deployment.initialize_until = Some(humantime::format_rfc3339_seconds(now + FORMATION_PERIOD).to_string());
@@ -153,7 +153,7 @@ impl DeploymentOptions {
         };
         let mut deployment =
             Deployment { node_ids: applied.node_ids.clone(), backups: applied.backups.clone(), ..edited.clone() };
-        // the edit stands for --nodes if that gives the same ids, and otherwise for --node-ids
+        // Treat the edit as --nodes if that gives the same ids, and otherwise as --node-ids.
         let mut resized = deployment.clone();
         options.apply_nodes(&mut resized)?;
         if resized.node_ids != edited.node_ids {
@@ -164,7 +164,8 @@ impl DeploymentOptions {
         Ok(deployment)
     }
 
-    /// The deployment that these options created with release 0.4.0. `--name` is the ledger's full name.
+    /// Reconstructs the deployment that release 0.4.0 created from these options. `--name` must be the ledger's full
+    /// name.
     pub(super) fn describe_existing(&self, now: SystemTime) -> anyhow::Result<Deployment> {
         let ledger = self.name.as_deref().map(trimmed).context("--name is missing")?;
         self.apply(Some(Deployment { ledger, second_prover: false, keep_log: None, ..self.new_deployment()? }), now)
@@ -290,7 +291,7 @@ fn trimmed(text: &str) -> String {
     text.trim().to_owned()
 }
 
-/// Host names as people type them in a list.
+/// Trims and lower-cases a list of host names, and drops empty entries.
 fn names(given: &[String]) -> Vec<String> {
     given.iter().map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect()
 }

@@ -10,7 +10,7 @@ use super::storage::Storage;
 
 const ETC: &str = "/etc/seriatim";
 
-/// The files of one host.
+/// Writes the configuration files and keys of one host.
 struct Host<'a> {
     directory: &'a DeploymentDirectory,
     name: &'a str,
@@ -72,7 +72,7 @@ impl Host<'_> {
         if deployment.joins_governed_ledger(slot) {
             settings.push(("governed".to_owned(), Some("true".to_owned())));
         }
-        // the operator adds a state hash for one node of one restore
+        // Remove `accept-state` when the node id changes, because the operator sets it for one node and one restore.
         if settings_file::value(self.directory, &self.file("node.toml"), "id") != Some(id.to_string()) {
             settings.push(("accept-state".to_owned(), None));
         }
@@ -94,7 +94,7 @@ impl Host<'_> {
             settings.push(("peers".to_owned(), text(&format!("{peer}:7680"))));
         }
         if deployment.keep_log.is_some() {
-            // a directory exists only on the first host
+            // A repository in a local directory is readable only on the first host.
             let archive = deployment.backups.as_deref().filter(|_| slot == 1 || deployment.bucket().is_some());
             if archive.is_some() {
                 self.copy_backup_secrets(storage)?;
@@ -166,7 +166,7 @@ impl Host<'_> {
 const TLS_SETTINGS: [&str; 3] = ["tls-ca", "tls-certificate", "tls-key"];
 const TLS_VARIABLES: [&str; 3] = ["SERIATIM_TLS_CA", "SERIATIM_TLS_CERTIFICATE", "SERIATIM_TLS_KEY"];
 
-/// A string that TOML and systemd both read. Validation has ruled out characters that would need escaping.
+/// Quotes a value so that both TOML and systemd read it. Validation has ruled out characters that would need escaping.
 fn text(value: &str) -> Option<String> {
     Some(format!("\"{value}\""))
 }

@@ -19,7 +19,8 @@ use super::{offline, secrets};
 use crate::cli::doctor::ClusterState;
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 
-/// Tells an unfinished rebuild from an interrupted first run, which may be completed as a new ledger.
+/// A marker file that distinguishes an unfinished rebuild from an interrupted first run. Only the latter may be
+/// completed as a new ledger.
 pub(super) const MARKER: &str = "secrets/rebuilding";
 
 /// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
@@ -61,7 +62,8 @@ pub(super) fn from_offline(
     Ok(directory)
 }
 
-/// Takes over the members and the ledger's settings, which may have changed since `offline/` was written. Returns warnings.
+/// Updates the deployment with the running cluster's members and ledger settings, which may have changed since
+/// `offline/` was written. Returns warnings.
 pub(super) async fn adopt_cluster(
     directory: &mut DeploymentDirectory,
     given: Endpoints,
@@ -159,7 +161,7 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
     Ok(())
 }
 
-/// A period in the form that the options accept, which excludes a final `m`.
+/// Formats a duration so that the `init` options accept it, by writing a final `m` as `min`.
 fn period(milliseconds: u64) -> String {
     let text = humantime::format_duration(Duration::from_millis(milliseconds)).to_string();
     if text.ends_with('m') { format!("{text}in") } else { text }

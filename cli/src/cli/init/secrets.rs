@@ -14,7 +14,7 @@ use super::deployment::{
 };
 use crate::cli::doctor::RENEWAL_PERIOD;
 
-/// As for `seriatim cert issue`.
+/// The validity period of TLS certificates, which matches the default of `seriatim cert issue`.
 const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
 /// Creates the signing keys and the backup key of a new deployment. Later, a missing key is an error, because the ledger or the
@@ -43,13 +43,14 @@ pub(super) fn ensure_keys(directory: &DeploymentDirectory, earlier: Option<&Depl
 
 /// A TLS certificate that a deployment needs.
 struct Certificate {
-    /// The name of its directory.
+    /// The name of the certificate's directory under `secrets/tls/`.
     name: String,
     role: Role,
     hosts: Vec<String>,
 }
 
-/// Release 0.4.0 issued the package's desk certificate without host names. Such a certificate stays valid until its renewal.
+/// Lists the TLS certificates that a deployment needs. Release 0.4.0 issued the package's desk certificate without host
+/// names, and `with_desk_hosts = false` accepts such a certificate until its renewal.
 fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<Certificate> {
     if !deployment.tls {
         return Vec::new();
@@ -125,7 +126,7 @@ pub(super) fn ensure_certificates(
     // while the CA is being replaced, the operator lists both CAs in this file
     let trusted = directory.read(CA_CERTIFICATE)?;
     due.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
-    // only release 0.5.0 and later write these copies
+    // Require the desk's host names only if the offline copies exist, which only release 0.5.0 and later write.
     let mut outdated = needed(
         &directory.deployment,
         directory.path(super::offline::COPIES).exists() && path.join("ca.key").exists(),

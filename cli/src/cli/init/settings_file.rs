@@ -12,7 +12,7 @@ pub(super) fn settings<const N: usize>(settings: [(&str, Option<String>); N]) ->
     settings.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
-/// Sets the settings in a file, in which `separator` stands between a name and its value.
+/// Writes `settings` into a file, preserving all other lines. `separator` goes between each name and its value.
 pub(super) fn update(
     directory: &DeploymentDirectory,
     file: &str,
@@ -32,7 +32,7 @@ pub(super) fn update(
     directory.write(file, &(lines.join("\n") + "\n"))
 }
 
-/// The settings in a file, as they are written there. A missing file has none.
+/// Reads a file's names and values without removing quotes. A missing file gives an empty list.
 pub(super) fn read(directory: &DeploymentDirectory, file: &str) -> Vec<(String, String)> {
     let text = directory.read(file).unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once('='));
@@ -57,7 +57,8 @@ pub(super) fn archive_variables(deployment: &Deployment, mount: &str) -> Setting
     ])
 }
 
-/// A value without single quotes, in the form that shells, Compose and systemd all read literally.
+/// Quotes a value if necessary, so that shells, Compose and systemd all read it literally. The value must not contain
+/// single quotes.
 pub(super) fn quoted(value: &str) -> String {
     let is_plain = value.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,+=@".contains(it));
     if is_plain { value.to_owned() } else { format!("'{value}'") }

@@ -10,7 +10,8 @@ use anyhow::Context;
 use super::deployment::{BACKUP_SECRETS, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
 use super::settings_file::quoted;
 
-/// The variables that name a file. Token files are absent, because the platform supplies and rotates them.
+/// The storage variables whose values are files to deploy. Token files are excluded, because the platform supplies and
+/// rotates them.
 const FILE_VARIABLES: [&str; 6] = [
     "AWS_CA_BUNDLE",
     "SSL_CERT_FILE",
@@ -19,7 +20,8 @@ const FILE_VARIABLES: [&str; 6] = [
     "GOOGLE_SERVICE_ACCOUNT_PATH",
     "SERVICE_ACCOUNT",
 ];
-/// A copy's name continues with a hash of its content, so that new content changes the settings and restarts their readers.
+/// The name prefix of deployed storage files. A hash of the content follows, so that changed content changes the
+/// settings and restarts the processes that use them.
 const COPY_PREFIX: &str = "storage-file-";
 
 pub(super) struct Storage {
@@ -39,7 +41,8 @@ impl Storage {
             Some(file) => (StorageSettings::read_file(file).context("--backup-env")?, Some(stored.unwrap_or_default())),
             None => (stored?, None),
         };
-        // operators of release 0.4.0 may have completed these settings in the deployed file
+        // Do not check the stored settings of a release 0.4.0 deployment, because its operator may have completed them
+        // in the deployed file.
         if let Some(location) = deployment.bucket().filter(|_| given.is_some() || deployment.has_archive()) {
             settings.check(location).context("the backup process would refuse its storage settings (--backup-env)")?;
         }
@@ -70,7 +73,7 @@ impl Storage {
         self.contents.values().map(|content| (copy_name(content), content.as_str())).collect()
     }
 
-    /// Writes the files into a subdirectory, and removes those that are no longer named.
+    /// Writes the storage files into a subdirectory, and removes old copies that no variable refers to.
     pub(super) fn write_files(&self, directory: &DeploymentDirectory, subdirectory: &str) -> anyhow::Result<()> {
         let files = self.files();
         files.iter().try_for_each(|(name, content)| directory.write(&format!("{subdirectory}/{name}"), content))?;
@@ -93,7 +96,7 @@ impl Storage {
         variables
     }
 
-    /// As [`Self::variables`], in the form of a file.
+    /// Formats [`Self::variables`] as `NAME=VALUE` lines.
     pub(super) fn text(&self, mount: &str) -> String {
         self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect()
     }

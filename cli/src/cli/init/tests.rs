@@ -36,7 +36,8 @@ impl Operator {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    /// `A`, `B` and `C` in the list of governors stand for keys.
+    /// Runs `init` with the options in `line` at the time `now`. `A`, `B` and `C` in the list of governors are replaced
+    /// by test keys.
     fn init_at(&self, line: &str, now: SystemTime) -> anyhow::Result<Written> {
         let key = |seed| Key::from_seed([seed; 32]).party().to_string();
         let line = line.replace("A,", &format!("{},", key(1))).replace(",B", &format!(",{}", key(2)));
@@ -306,7 +307,7 @@ fn edits_get_the_checks_of_options_and_keep_their_comments() {
     fs::write(operator.path("deployment.toml"), saved.replace("\"volume\"", "\"volume-2\"")).unwrap();
     assert_eq!(operator.init("").directory.deployment.continue_from.as_deref(), Some("volume"));
 
-    // as release 0.4.0 left it
+    // Simulate a directory of release 0.4.0, which has no `applied.toml`.
     fs::remove_file(operator.path("secrets/applied.toml")).unwrap();
     edit("tls = true", "tls = false");
     assert!(operator.refusal("").contains("`tls` cannot change"));

@@ -13,7 +13,7 @@ use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind};
 use tokio::sync::Mutex;
 
-/// After this long, the prover tries its peers, and then the archive again.
+/// How long an archive request is retried before the prover tries its peers, and then the archive again.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where the archive is, and the files that give access to it.
@@ -21,7 +21,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct ArchiveAccess {
     pub(super) location: String,
     pub(super) key_file: Option<PathBuf>,
-    /// `None` takes the storage variables from the environment.
+    /// The file with the storage variables. If `None`, the variables are read from the environment.
     pub(super) env_file: Option<PathBuf>,
 }
 
@@ -39,7 +39,8 @@ impl ArchiveAccess {
     }
 }
 
-/// After a failed read, the repository is opened again with the current content of the files.
+/// An archive reader that opens the repository on first use. After a failed read, the repository is reopened with the
+/// current key and settings files.
 #[derive(Debug)]
 pub(super) struct LazyArchive {
     access: ArchiveAccess,

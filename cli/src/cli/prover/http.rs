@@ -1,4 +1,4 @@
-//! The HTTP routes of a prover: health, metrics, and copies of its replay from which other provers can start.
+//! The HTTP routes of a prover: health, metrics, and the checkpoints from which other provers can start.
 
 use std::sync::Arc;
 
@@ -21,10 +21,11 @@ use tokio_util::io::ReaderStream;
 use super::metrics::ProverMetrics;
 use super::peer::PeerStatus;
 
-/// Opens the newest copy of a prover's replay before a batch, if there is one.
+/// A function that opens the prover's newest checkpoint before a given batch, if there is one.
 type ReplayCopies = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
 
-/// `ledger` is asked whether a copy is for everybody.
+/// Builds the prover's HTTP routes. `ledger` is used to check whether the ledger is private, which restricts checkpoint
+/// downloads.
 pub(super) fn router(
     metrics: impl Fn() -> ProverMetrics + Clone + Send + Sync + 'static,
     copies: ReplayCopies,
@@ -41,7 +42,7 @@ pub(super) fn router(
     )
 }
 
-/// The route with which provers recognise themselves and each other.
+/// Builds the `/v1/prover` route, which tells peers this prover's ledger, key and replay progress.
 pub(super) fn status_router(
     cluster: String,
     key: Party,
@@ -49,7 +50,7 @@ pub(super) fn status_router(
 ) -> Router {
     let status = move || async move {
         let ProverMetrics(metrics) = metrics();
-        // after a restart, nothing is judged until the ledger has a new batch
+        // After a restart, the prover checks no batch until the ledger has a new one, so use the last attested batch.
         let batch = if metrics.judged_batch == 0 { metrics.attested_batch } else { metrics.judged_batch };
         let replayed_batch = (metrics.configured && metrics.stuck.is_none()).then_some(batch);
         axum::Json(PeerStatus { cluster, key: key.to_string(), replayed_batch })
@@ -57,7 +58,8 @@ pub(super) fn status_router(
     Router::new().route("/v1/prover", get(status))
 }
 
-/// The newest copy and its length in bytes, which is not known of a pipe.
+/// Opens the newest checkpoint before the batch `before`. Also returns its length in bytes, unless the checkpoint is
+/// streamed through a pipe.
 fn newest_copy(copies: &ReplayCopies, before: u64) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
     let Some(copy) = copies(before)? else { return Ok(None) };
     let metadata = copy.metadata()?;
@@ -69,7 +71,7 @@ async fn replay_copy(
     request: HttpRequest,
 ) -> Result<Response, HttpFailure> {
     let peer = peer_of(request.extensions());
-    // a prover without a certificate gets no evidence of a private ledger
+    // A plaintext request needs no access check, because a prover without a certificate cannot read a private ledger.
     if peer != Peer::Plain && !reads_everything(peer) && ledger.is_private().await? {
         permit_reading_everything(peer, "downloading a prover checkpoint")?;
     }
@@ -95,7 +97,7 @@ async fn replay_copy(
     };
     let (length, copy) = found.ok_or_else(|| Problem::new(ProblemKind::NotFound, none))?;
     let length = length.map(|length| [(header::CONTENT_LENGTH, length.to_string())]);
-    // copies may be of any size, so each reader holds only one piece in memory
+    // Stream the checkpoint, because it may be too large to hold in memory.
     let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(copy), 64 << 10);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], length, Body::from_stream(pieces)).into_response())
 }

@@ -7,7 +7,8 @@ use service::lost_state::Inventory;
 
 use super::settings::ProverConfig;
 
-/// In the data directory's inventory, because the key file may be on a volume that is lost as a whole.
+/// The inventory entry that records that the prover's key was created. It is stored in the data directory, because the
+/// key file's whole volume may be lost.
 const KEY_ENTRY: &str = "prover key";
 
 pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
@@ -17,7 +18,7 @@ pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
         accept_lost: config.accept_lost.as_deref(),
         consequence: "The prover will generate a new key, which you must register with `seriatim admin add-prover`",
     };
-    // earlier versions kept no inventory
+    // Earlier releases wrote no inventory, so a used data directory also shows that a key existed.
     let key = file.open(|| {
         Ok(file.is_recorded()? || inventory.entries()?.contains(KEY_ENTRY) || is_used_directory(&config.data_dir))
     })?;

@@ -7,7 +7,7 @@ use prover::attester::AttesterMetrics;
 use service::health::HealthReport;
 use service::metrics::{Metrics, MetricsWriter, count};
 
-/// The values of one request for a prover's metrics.
+/// A snapshot of a prover's metrics, taken for one request.
 #[derive(Debug, Default)]
 pub(super) struct ProverMetrics(pub(super) AttesterMetrics);
 

@@ -1,4 +1,4 @@
-//! Another prover, as a source of checkpoints.
+//! An HTTP client for downloading checkpoints from another prover.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 use crate::cli::http::{self, ServerTrust};
 
-/// A download may take any time, but ends after this long without data. The peer first loads the checkpoint from its disk.
+/// A checkpoint download fails after this long without data, and has no overall limit. The timeout allows the peer to
+/// load the checkpoint from disk first.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -25,7 +25,8 @@ use super::peer::PeerProver;
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// A prover that has not reported for this long counts as stopped. It allows for several lost reports.
 pub(in crate::cli) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
-/// The first and the longest pause between probes. The first ones are short, because peers and archive start at about the same time.
+/// The initial and the maximum pause between probes of the peers and the archive. Early pauses are short, because those
+/// start at about the same time as the prover.
 const PROBE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 pub(super) struct Reporter {
@@ -55,7 +56,8 @@ impl Reporter {
         }
     }
 
-    /// A failed report does not affect proving. Nodes may be down, or of a release that takes no reports.
+    /// Sends the prover's report to every node. Failures are ignored, because a node may be down or too old to accept
+    /// reports.
     async fn report(&self, recovery: wire::ProverReport) {
         let health = Some(health_details(&self.health.report(), self.tls.as_ref()));
         let report = &wire::ProverReport { key: canonical_bytes(&self.key).into(), health, ..recovery };
@@ -71,7 +73,7 @@ impl Reporter {
         recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
         let mut pause = PROBE_PAUSE.0;
         loop {
-            // an unreachable ledger is a health condition of its own
+            // Skip the probe if the ledger is unreachable, which a separate health condition reports.
             if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
                 let found = self.probe(&coverage).await;
                 let problems = found.recovery_problems.join("; ");
@@ -111,7 +113,8 @@ impl Reporter {
         found
     }
 
-    /// The key of a peer that keeps up with pruning, and therefore keeps a checkpoint from which the nodes' history suffices.
+    /// Returns a peer's public key if the peer has replayed every pruned batch. Such a peer has a checkpoint from which
+    /// the nodes' retained history is enough to catch up.
     async fn usable_key(&self, peer: &PeerProver, pruned: &BatchSet) -> anyhow::Result<String> {
         let status = peer.status().await?;
         ensure!(status.cluster == self.cluster, "it proves another ledger");

@@ -96,21 +96,21 @@ pub(super) struct ProverConfig {
     pub(super) data_dir: PathBuf,
     /// The file with the prover's private key.
     pub(super) key_file: PathBuf,
-    /// The lost state that the operator permits a start without.
+    /// The value of `--accept-lost`, which allows the prover to start although the named state was lost.
     pub(super) accept_lost: Option<String>,
     /// Certificate files; `None` leaves connections unsecured.
     pub(super) tls: Option<Files>,
-    /// A copy of another prover's replay to start from if there is none yet.
+    /// Another prover's checkpoint to start from, if this prover has none yet.
     pub(super) replay_copy: Option<PathBuf>,
     /// The provers that checkpoints are downloaded from.
     pub(super) peers: Vec<String>,
     /// The archive that pruned batches are read from.
     pub(super) archive: Option<ArchiveAccess>,
-    /// The key under which this prover attested before.
+    /// This prover's previous public key, after a key rotation.
     pub(super) succeeds: Option<Party>,
     /// The shortest time between two attestations.
     pub(super) attest_interval: Duration,
-    /// The threads that verify signatures and solve.
+    /// The number of worker threads for signature verification and proving.
     pub(super) workers: NonZeroUsize,
     /// The format of log lines.
     pub(super) log_format: LogFormat,
@@ -149,7 +149,7 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
     }
 }
 
-/// Deployment templates pass an empty value for a setting that is not used.
+/// Trims a setting, and treats an empty value as unset, because deployment templates leave unused settings empty.
 fn unless_empty(flag: &str, given: Option<String>) -> Result<Option<String>, ConfigFault> {
     Ok(trimmed(flag, given)?.filter(|text| !text.is_empty()))
 }

@@ -9,12 +9,12 @@ use super::file::{ChangeFile, unusable};
 use super::{SettingsEdit, SubmitArguments, prepare, submit, words};
 use crate::cli::endpoints::Endpoints;
 
-/// How far an appointment has come.
+/// The progress of appointing the first governors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::cli) enum Appointment {
-    /// The change file needs this many more signatures. Governors confirm the fingerprint before they sign.
+    /// The change file needs `missing` more signatures. Governors confirm the fingerprint before they sign.
     Unsigned { missing: u16, fingerprint: String },
-    /// The ledger has the governors.
+    /// The governors are appointed on the ledger.
     InEffect,
 }
 
@@ -39,7 +39,7 @@ pub(in crate::cli) async fn appoint(
             return Err(unusable(path, why));
         }
         Some(_) | None => {
-            // a file with only the first of the two edits must never be offered for signing
+            // Write to a draft, so that a file with only the first of the two edits is never offered for signing.
             let draft = path.with_extension("draft");
             seams::files::remove(&draft).map_err(|fault| unusable(&draft, fault))?;
             prepare(endpoints, &draft, true, SettingsEdit::AppointGovernors(governors.clone())).await?;

@@ -1,4 +1,4 @@
-//! What each command does to a change that is being prepared.
+//! The edits that `admin` commands make to a governed change while it is being prepared.
 
 use json::governance::period;
 use ledger::Party;
@@ -9,7 +9,7 @@ use service::settings::MemberList;
 
 use super::refusal;
 
-/// One command's part of a change.
+/// The edit that one `admin` command contributes to a governed change.
 #[derive(Debug, Clone)]
 pub(in crate::cli::admin) enum SettingsEdit {
     AppointGovernors(Quorum),
@@ -17,7 +17,7 @@ pub(in crate::cli::admin) enum SettingsEdit {
         old: Party,
         new: Party,
     },
-    /// Without an address, the node has to be a member already.
+    /// Admits a node as a voter. If `address` is `None`, the node must already be a member.
     AdmitNode {
         node: u64,
         address: Option<String>,
@@ -41,14 +41,14 @@ pub(in crate::cli::admin) enum SettingsEdit {
     AcknowledgeGap(std::ops::RangeInclusive<u64>),
     MakePrivate,
     RaiseProtocol,
-    /// Also admits the listed nodes.
+    /// Approves a restore, and admits the listed new nodes.
     ApproveRestore(MemberList),
     VoidChanges,
 }
 
 impl SettingsEdit {
-    /// Edits the settings after the change. Doing it twice is like doing it once. The caller has asked the running nodes for
-    /// their keys.
+    /// Applies this edit to the change's resulting settings. Edits are idempotent. The caller must have fetched the
+    /// keys of the running nodes.
     pub(super) fn apply(&self, change: &mut GovernedChange) -> Result<(), Problem> {
         let GovernedChange { before, after, .. } = change;
         match self {
@@ -106,7 +106,7 @@ impl SettingsEdit {
     }
 }
 
-/// The new node certifies bundles if the other nodes do.
+/// Adds a node to the voters in `after`. The node also becomes a validator if the existing nodes are validators.
 pub(super) fn admit_node(
     node: u64,
     key: Party,
@@ -116,7 +116,7 @@ pub(super) fn admit_node(
     if node == 0 {
         return Err(refusal("node ids start at 1"));
     }
-    // a restored node may have the key of a lost one
+    // A restored node may reuse the key of a lost node.
     let is_restore = before.incarnation != after.incarnation;
     if let Some((other, _)) = before.voters.iter().find(|(other, used)| **other != node && **used == key && !is_restore)
     {
@@ -128,7 +128,7 @@ pub(super) fn admit_node(
         )));
     }
     let is_new = !before.voters.contains_key(&node);
-    // the node was started anew while the change was being prepared
+    // The node was recreated with a new key while the change was being prepared.
     if let Some(earlier) = after.voters.insert(node, key).filter(|earlier| *earlier != key) {
         after.validators.keys.remove(&earlier);
     }
@@ -161,12 +161,13 @@ fn remove_keys(role: &str, keys: &[Party], before: &Quorum, after: &mut Quorum) 
     Ok(())
 }
 
-/// Whether one period of keeping is shorter than another. `None` is for ever.
+/// Whether `retention_ms` is shorter than `other_ms`. `None` means indefinite retention.
 pub(super) fn is_shorter(one: Option<u64>, other: Option<u64>) -> bool {
     one.is_some_and(|one| other.is_none_or(|other| one < other))
 }
 
-/// The guards that a node has on a ledger without governors.
+/// Validates a new retention period for references, with the same checks that a node makes on a ledger without
+/// governors.
 fn check_references(
     keep_ms: Option<u64>,
     allow_repeats: bool,

@@ -1,7 +1,8 @@
-//! The file in which a change travels: its words, and then the canonical bytes of the signed change in hexadecimal.
+//! The change file that governors sign. It holds a readable description, followed by the canonical bytes of the signed
+//! change in hexadecimal.
 //!
-//! The text is ASCII. A reader compares it word by word with what the bytes say, so line breaks, indentation and the quoting of
-//! mail programs do not matter, and nothing else may differ.
+//! The file is ASCII. The parser regenerates the description from the bytes and compares the two word by word. Only
+//! line breaks, indentation and email quoting may differ.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -18,25 +19,27 @@ use serde_json::json;
 use super::{risks, words};
 use crate::cli::text::CommandOutput;
 
-/// Ends with the version of the wording. Governors' machines are rarely upgraded, so other words need another version.
+/// The first line of a change file, which ends with the format version. Governors' machines are rarely upgraded, so any
+/// change to the wording needs a new version.
 const BEGIN: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
-/// Version 2 has the words for private ledgers, and is used only for them.
+/// The first line of a version 2 file. Version 2 adds the wording for private ledgers, and is used only for those
+/// ledgers.
 const BEGIN_PRIVATE: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
 const BEGIN_OF_ANY_VERSION: &str = "-----BEGIN-SERIATIM-CHANGE-";
 const DATA: &str = "-----SIGNED-DATA-----";
 const END: &str = "-----END-SERIATIM-CHANGE-----";
-/// Bytes in a line of data: mail programs leave 64 digits alone.
+/// The number of bytes per line of hexadecimal data. Email clients do not rewrap lines of 64 digits.
 const LINE_BYTES: usize = 32;
-/// Several times the largest change, in UTF-16.
+/// The maximum size of a change file, which is several times that of the largest change in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Words of a difference that a refusal quotes, and the most characters of those.
+/// The number of words that an error quotes from a mismatched description.
 const QUOTED_WORDS: usize = 6;
 const QUOTED_CHARACTERS_MAX: usize = 160;
 
-/// A change whose words, form and signatures so far are checked.
+/// A change file whose description, structure and existing signatures have been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ChangeFile {
-    /// The ledger's name. The change has its hash.
+    /// The ledger's name. The signed change contains only the hash of the name.
     pub(super) ledger: String,
     pub(super) signed: SignedChange,
 }
@@ -72,7 +75,8 @@ impl ChangeFile {
         format!("Ledger: {}\n{}", escaped(&self.ledger), words::of(&self.signed))
     }
 
-    /// The error never quotes a file that is no change, because it may be a key.
+    /// Parses and verifies a change file. Errors never quote a file of another kind, because that file may be a private
+    /// key.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let found = split(text);
         let Some(begin) = found.iter().position(|(_, word)| word.starts_with(BEGIN_OF_ANY_VERSION)) else {
@@ -121,7 +125,7 @@ impl ChangeFile {
         }
     }
 
-    /// What the file says, and what to do with it next.
+    /// Builds the command output, which describes the change and names the next command to run.
     pub(super) fn output(&self, path: &Path) -> CommandOutput {
         let (next, missing) = (self.next_command(path), words::missing_signatures(&self.signed));
         let still_to_sign: Vec<_> = missing
@@ -151,14 +155,15 @@ pub(super) fn unusable(path: &Path, why: impl std::fmt::Display) -> Problem {
     Problem::new(ProblemKind::BadRequest, format!("{}: {why}", path.display()))
 }
 
-/// The words of a text with their lines' numbers, without the signs by which mail programs quote.
+/// Splits a text into words with their line numbers, ignoring the `>` prefixes of email quoting.
 fn split(text: &str) -> Vec<(usize, &str)> {
     let lines = text.split('\n').flat_map(|line| line.trim_end_matches('\r').split('\r'));
     let unquoted = lines.map(|line| line.trim_start_matches(|sign: char| sign == '>' || sign.is_whitespace()));
     (1..).zip(unquoted).flat_map(|(number, line)| line.split_whitespace().map(move |word| (number, word))).collect()
 }
 
-/// Requires the words that the signed data stands for. Keys may be in either case.
+/// Checks that the file's words match the description derived from the signed data. Keys are compared
+/// case-insensitively.
 fn compare(said: &[(usize, &str)], words: &str, last_line: usize) -> Result<(), String> {
     let expected: Vec<&str> = words.split_whitespace().collect();
     let is_key = |word: &str| word.len() >= 32 && word.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -181,7 +186,7 @@ fn compare(said: &[(usize, &str)], words: &str, last_line: usize) -> Result<(), 
     ))
 }
 
-/// A name as one word of ASCII, with other bytes as in a URL.
+/// Percent-encodes a name, so that it becomes a single ASCII word.
 fn escaped(name: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()

@@ -1,4 +1,5 @@
-//! What running nodes say before a change is prepared or submitted: the settings, their keys, and who certifies for them.
+//! Queries running nodes for the settings, their keys and their available validators before a change is prepared or
+//! submitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,15 +16,16 @@ use tokio::time::{Instant, sleep};
 use super::refusal;
 use crate::cli::endpoints::{Endpoints, LedgerConnection, ask_one};
 
-/// How long a node that was just started may take to answer.
+/// How long a newly started node may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const START_PAUSE: Duration = Duration::from_millis(250);
-/// How long a node may take to describe itself. One that is being replaced may be frozen.
+/// The timeout for fetching a node's cluster information. A node that is being replaced may be frozen.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than a node pauses between two attempts to reach one of its `--validators`.
+/// How long to wait for a node to reach its `--validators`. This exceeds the node's pause between two connection
+/// attempts.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// A ledger as it is now.
+/// A ledger's current governance status and membership, with the client that read them.
 pub(super) struct LedgerView {
     pub(super) client: Client,
     pub(super) status: GovernanceStatus,
@@ -58,7 +60,8 @@ fn is_ours(cluster: &Cluster, info: &wire::ClusterInfo) -> bool {
     info.cluster == cluster.identity.cluster.as_bytes().as_slice()
 }
 
-/// The key of a node that is to be admitted, according to the node itself. If it does not answer, `given` is believed.
+/// Fetches the public key of a node that is to be admitted from the node itself. If the node does not respond,
+/// `supplied_key` is used unchecked.
 pub(super) async fn key_of(
     endpoints: &Endpoints,
     cluster: &Cluster,
@@ -73,7 +76,7 @@ pub(super) async fn key_of(
             "node {node} is not a member: prepare `seriatim admin join {node} HOST:PORT` instead"
         )));
     };
-    // a member's own address may be one that only other nodes can reach
+    // Also try the endpoints, because a member's advertised address may be reachable only from other nodes.
     let others = endpoints.addresses.iter().map(String::as_str).filter(|_| address.is_none());
     let (deadline, mut is_first) = (Instant::now() + START_TIMEOUT, true);
     let (address, info) = 'found: loop {
@@ -83,7 +86,7 @@ pub(super) async fn key_of(
             }
         }
         match (info_at(access, known_address).await, given) {
-            // the node that it replaces may still have the address
+            // The node that is being replaced may still be running at this address.
             (Ok(info), Some(given)) if info.node != node && is_ours(cluster, &info) => {
                 eprintln!(
                     "WARNING: --node-key could not be checked, because node {} is running at {known_address}",
@@ -129,7 +132,8 @@ pub(super) async fn key_of(
     }
 }
 
-/// A node without peers signs its head alone, which shows that it has the key.
+/// Returns the key of the new node at `address`. A node without peers is the only signer of its head, which proves that
+/// it holds the key.
 async fn signer_at(access: &Access, address: &str) -> Result<Party, Problem> {
     let request = wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) };
     let answer = ask_one(access, address, |mut ledger: LedgerConnection| async move { ledger.get_head(request).await });
@@ -142,7 +146,7 @@ async fn signer_at(access: &Access, address: &str) -> Result<Party, Problem> {
     }
 }
 
-/// What each member that answers says of itself, by number.
+/// Fetches the cluster information from each member that responds, keyed by node id.
 async fn infos(endpoints: &Endpoints, cluster: &Cluster) -> Result<BTreeMap<u64, wire::ClusterInfo>, Problem> {
     let access = &access(endpoints)?;
     let members = cluster.members.iter().map(|member| &member.address);
@@ -151,7 +155,8 @@ async fn infos(endpoints: &Endpoints, cluster: &Cluster) -> Result<BTreeMap<u64,
     Ok(answers.into_iter().flatten().filter(|info| is_ours(cluster, info)).map(|info| (info.node, info)).collect())
 }
 
-/// How many of these validators certify for a node: the node itself, and those that it reaches.
+/// Counts the keys in `validators` that can certify a node's bundles: the node's own key, and the keys of the
+/// validators that it can reach.
 pub(in crate::cli) fn certifiers(own: Option<&Party>, known: &[wire::ValidatorStatus], validators: &Quorum) -> usize {
     let running = || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
     let is_running =
@@ -171,7 +176,7 @@ fn shortage(node: u64, found: usize, required: u16) -> String {
     )
 }
 
-/// Refuses a change that leaves a node further from the certificates that it needs.
+/// Refuses a change that would create or increase a node's shortfall of validator certificates.
 pub(super) async fn refuse_stop(
     endpoints: &Endpoints,
     cluster: &Cluster,
@@ -215,7 +220,8 @@ pub(super) async fn refuse_stop(
     }
 }
 
-/// The certificates that a node could get after the change, if it would lack more of them than now.
+/// If the change would increase a node's certificate shortfall, returns the number of certificates that the node could
+/// obtain afterwards.
 fn worsened(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
     let own = change.after.voters.get(&info.node)?;
     let found = |validators: &Quorum| certifiers(Some(own), known_validators(info), validators);
@@ -223,7 +229,7 @@ fn worsened(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> 
     (lacking(&change.after.validators) > lacking(&change.before.validators)).then(|| found(&change.after.validators))
 }
 
-/// Says so if a voter cannot get the certificates that are required now.
+/// Returns a warning if a voter cannot obtain the currently required number of validator certificates.
 pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> Option<String> {
     let own = status.members.iter().find(|member| member.node == status.node && member.voter)?;
     let (set, own) = (status.validators.as_ref()?, convert::parties("key", std::slice::from_ref(&own.key)).ok()?);
@@ -232,7 +238,8 @@ pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> O
     (found < usize::from(validators.required)).then(|| shortage(status.node, found, validators.required))
 }
 
-/// The same for `require-certificates` without governors. If validators are configured and only have to start, it warns.
+/// Checks that `require-certificates` would not stop a ledger without governors. Only warns if validators are
+/// configured but not running yet.
 pub(in crate::cli::admin) async fn check_required_certificates(
     endpoints: &Endpoints,
     required: u16,
@@ -245,7 +252,7 @@ pub(in crate::cli::admin) async fn check_required_certificates(
     let cluster = Cluster::try_from(&info)?;
     let own = cluster.members.iter().find(|member| member.node == info.node).and_then(|member| member.key);
     let found = certifiers(own.as_ref(), &set.known, &validators);
-    // the node refuses more than there are keys
+    // If `required` exceeds the number of keys, the node itself refuses the request.
     if found >= usize::from(required) || u32::from(required) <= set.required || usize::from(required) > set.keys.len() {
         return Ok(());
     }

@@ -96,7 +96,8 @@ pub(in crate::cli::admin) async fn prepare(
     Ok(file.output(path))
 }
 
-/// Only a node knows which numbers were used. It names that fault before it misses the signatures, without which nothing happens.
+/// Has a node validate the change, because only nodes know which node ids were used before. The change is submitted
+/// unsigned, so it cannot take effect, and the node reports a disallowed change before it checks signatures.
 async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), Problem> {
     let not_allowed = ChangeFault::NotAllowed(String::new()).to_string();
     match client.submit_change(&change.clone().unsigned()).await {
@@ -105,7 +106,7 @@ async fn check_at_node(client: &Client, change: &GovernedChange) -> Result<(), P
     }
 }
 
-/// The real time, by which trust files order changes across a restore.
+/// The wall-clock time, which trust files use to order changes across a restore.
 fn now() -> LogTime {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     LogTime::from_unix_millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
@@ -147,7 +148,7 @@ async fn approve_restore(
     Ok(())
 }
 
-/// Refuses what the ledger would refuse, or nobody can have meant, before any governor has to look at it.
+/// Refuses a change that the ledger would refuse or that is an obvious mistake, before any governor has to review it.
 fn check(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Result<(), Problem> {
     let GovernedChange { before, after, .. } = change;
     if !after.has_governors() {

@@ -1,5 +1,5 @@
-//! What a governor has to know before signing: how a change weakens the ledger, or cannot be undone. Change files contain these
-//! sentences.
+//! The warnings that a governor sees before signing a change that weakens the ledger or cannot be undone. Their wording
+//! is part of the change file format.
 
 use json::governance::period;
 use ledger::Party;
@@ -12,12 +12,12 @@ pub(super) fn of(change: &GovernedChange) -> Vec<String> {
     [of_governors(change), of_processes(change), of_history(change)].into_iter().flatten().collect()
 }
 
-/// How long references are really remembered: at least as long as history.
+/// The effective retention period of references, which is at least that of history. `None` means indefinite retention.
 pub(super) fn references_ms(settings: &GovernedSettings) -> Option<u64> {
     settings.keep_references_ms.zip(settings.keep_history_ms).map(|(own, history)| own.max(history))
 }
 
-/// Governors' keys that a running process has too.
+/// Returns the governor keys that a node, validator or prover also uses.
 pub(super) fn shared_keys(settings: &GovernedSettings) -> Vec<Party> {
     let online = settings.voters.values().chain(&settings.validators.keys).chain(&settings.provers.keys);
     settings.governors.keys.iter().filter(|key| online.clone().any(|other| other == *key)).copied().collect()

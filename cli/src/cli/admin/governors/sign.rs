@@ -64,7 +64,8 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     Ok(output)
 }
 
-/// A restore may go back to earlier governors. Trust files follow it only if the newest ones sign too, whom it cannot name.
+/// Checks that `signer` is a governor before or after the change. For a restore, any other key only causes a warning:
+/// the backup may predate the newest governors, and trust files accept the restore only if those governors sign too.
 pub(super) fn check_signer(change: &GovernedChange, signer: &Party) -> Result<(), Problem> {
     if [&change.before, &change.after].iter().any(|settings| settings.governors.keys.contains(signer)) {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The part of `seriatim admin status` about governors and stolen keys.
+//! The section of `seriatim admin status` that lists the governors and the number of keys an attacker would need to
+//! steal.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ use crate::cli::text::CommandOutput;
 
 const STOLEN_KEYS: &str = "stolen keys that it takes to move others' funds";
 
-/// Its JSON has the fields `stolen_keys_needed`, `governance`, `fingerprint` and `member_steps`.
+/// Builds the governance section of the status. The JSON has the fields `stolen_keys_needed`, `governance`,
+/// `fingerprint` and `member_steps`.
 pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
     let without_settings = |text: String, needed: Option<u16>| CommandOutput {
         text: format!("{STOLEN_KEYS}: {text}"),
@@ -35,7 +37,7 @@ pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node
     }
 }
 
-/// As the node has it, so that it works without a leader.
+/// Reads the governance status with local consistency, so that the read works without a leader.
 async fn read(endpoints: &Endpoints) -> Result<GovernanceStatus, Problem> {
     let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Local.into()) };
     let answer = endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
@@ -81,8 +83,9 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
     }
 }
 
-/// The commands that lead from these members, with whether each votes, to the signed voters. Removals come first, because a
-/// lost node counts towards the majority; unless they would leave fewer than the two voters that vouch for a new node's state.
+/// Returns the commands that reconcile the membership with the voters that the governors approved. `members` maps each
+/// node id to whether the node votes. Removals come first, because a lost node still raises the required majority. They
+/// come last if they would leave fewer than the two voters needed to co-sign a new node's state.
 pub(in crate::cli) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
     if !settings.has_governors() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! `seriatim admin submit`: has a signed change ordered, and says what is left to do.
+//! `seriatim admin submit`: submits a signed change to the ledger, and prints the operator's remaining steps.
 
 use std::path::PathBuf;
 
@@ -38,7 +38,8 @@ pub(in crate::cli::admin) async fn submit(
         return Err(refusal(format!("{fault}{}", missing.collect::<String>())));
     }
     let LedgerView { client, status, cluster } = LedgerView::read(endpoints).await?;
-    // of any other, the node says whether it is stale or has taken effect
+    // Check only a change that matches the current ledger. Otherwise, the node reports whether the change is stale or
+    // already applied.
     if signed.change.check_binding(&status).is_ok() && !arguments.allow_stop {
         refuse_stop(endpoints, &cluster, &signed.change).await?;
     }
@@ -52,7 +53,7 @@ pub(in crate::cli::admin) async fn submit(
         };
         endpoints.ask(ask).await?.message
     };
-    // the change is made, whether or not a node still answers
+    // The change is already applied, so a failure of this read is not an error.
     let newest = client.governance(Consistency::Linearizable).await.map(|status| status.settings);
     let members = cluster.members.iter().map(|member| (member.node, member.voter)).collect();
     let steps = member_steps(newest.as_ref().unwrap_or(&signed.change.after), &members);

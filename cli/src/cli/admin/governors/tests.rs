@@ -1,4 +1,4 @@
-//! Change files, their words and the edits of commands, without a cluster.
+//! Tests of change files, their descriptions and settings edits. No cluster is needed.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -17,7 +17,7 @@ use super::{nodes, risks, sign, status};
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Keys 1 to 3 are nodes', 11 a validator's, 21 a prover's, and 31 to 33 governors'.
+/// Returns a test key. Keys 1 to 3 belong to nodes, 11 to a validator, 21 to a prover, and 31 to 33 to governors.
 fn key(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])
 }
@@ -65,7 +65,8 @@ fn sample() -> ChangeFile {
     ChangeFile { ledger: "venue".to_owned(), signed }
 }
 
-/// If this fails, the wording needs a new version: governors sign with programs of any age.
+/// If this test fails, the changed wording needs a new format version, because governors may sign with binaries of any
+/// release.
 #[test]
 fn a_file_of_the_first_version_is_read_and_written_as_it_was() {
     let stored = include_str!("change-1.txt");
@@ -218,7 +219,8 @@ fn what_weakens_the_ledger_is_warned_of_and_nothing_else() {
             found.len() == expected.len() && found.iter().zip(expected).all(|(it, part)| it.contains(part));
         assert!(is_expected, "{edits:?}: {found:?}");
     }
-    // references that outlast their own period only because history does
+    // Shortening history also affects references that outlived their own retention period only because history was
+    // retained longer.
     let mut change = edited(&[Edit::KeepHistory(Some(DAY_MS))]).unwrap();
     (change.before.keep_references_ms, change.after.keep_references_ms) = (Some(DAY_MS), Some(DAY_MS));
     assert!(risks::of(&change).concat().contains("PAID AGAIN"));

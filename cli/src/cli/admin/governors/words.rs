@@ -1,4 +1,4 @@
-//! A change in words: what it does, what holds afterwards, and who has signed it. Change files contain them.
+//! The readable description in a change file: the change's effects, the resulting settings, and the signers.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -8,7 +8,7 @@ use ledger::governance::{GovernedChange, GovernedSettings, Quorum, SignedChange}
 
 use super::risks;
 
-/// The last moment that has a date of four digits.
+/// The latest Unix time, in milliseconds, whose year has four digits.
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
 
 pub(super) fn of(signed: &SignedChange) -> String {
@@ -34,7 +34,7 @@ pub(super) fn of(signed: &SignedChange) -> String {
     lines.join("\n")
 }
 
-/// Half of the hash that is signed, for people to compare.
+/// Formats the first half of the change's hash, for governors to compare by eye.
 pub(super) fn fingerprint(change: &GovernedChange) -> String {
     change.hash().as_bytes().chunks(2).take(8).map(hex::encode).collect::<Vec<_>>().join("-")
 }
@@ -78,7 +78,8 @@ fn settings(settings: &GovernedSettings) -> Vec<String> {
     lines
 }
 
-/// How many of which keys still have to sign: of the governors before the change, and of those after it.
+/// Returns how many signatures are still needed and from which keys, separately for the governors before and after the
+/// change.
 pub(super) fn missing_signatures(signed: &SignedChange) -> Vec<Quorum> {
     let missing = |Quorum { required, keys, .. }: &Quorum| {
         let (found, others): (Vec<_>, Vec<_>) =

@@ -14,7 +14,8 @@ use crate::cli::text::columns;
 
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Overwrites the screen from its top. No terminal mode changes, so an interruption leaves nothing to restore.
+/// Crops `text` to the terminal size, and adds the escape codes that redraw the screen from the top. No terminal mode
+/// is changed, so an interruption leaves nothing to restore.
 pub(super) fn fitted(text: &str, rows: usize, width: usize) -> String {
     let lines =
         text.lines().take(rows.saturating_sub(1)).map(|line| line.chars().take(width.saturating_sub(1)).collect());
@@ -92,7 +93,7 @@ impl ClusterView {
         self.statuses.values().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms)
     }
 
-    /// Each condition once, with the processes that report it.
+    /// Lists each distinct health condition with the processes that report it.
     fn conditions(&self) -> Vec<String> {
         let nodes = self.statuses.values().map(|it| (format!("node {}", it.node), &it.health_details));
         let provers =

@@ -1,4 +1,4 @@
-//! Keeps the day's books a second time, from the plan and the trades that have settled, and compares them with the ledger's.
+//! Computes the expected balances from the day's plan and the settled trades, and reconciles them with the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::desk_client::DeskClient;
 use super::plan::{DayPlan, FIRMS, Holding, amount};
 
-/// Returns the number of movements in all statements, and what is wrong.
+/// Reconciles every firm's balances and statement. Returns the total number of movements, and the discrepancies.
 pub(super) async fn check(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(usize, Vec<String>)> {
     let (kept, mut problems) = (all_instructions(desk).await?, Vec::new());
     let mut changes: Vec<(Holding, i128)> = plan.funds(false).chain(plan.funds(true)).collect();
@@ -44,7 +44,7 @@ pub(super) async fn check(desk: &DeskClient, plan: &DayPlan) -> anyhow::Result<(
     Ok((movements, problems))
 }
 
-/// By their references.
+/// Fetches all of the desk's queued instructions, keyed by reference.
 async fn all_instructions(desk: &DeskClient) -> anyhow::Result<BTreeMap<String, Value>> {
     let (mut kept, mut before) = (BTreeMap::new(), u64::MAX);
     loop {
@@ -64,7 +64,7 @@ fn adds_up(statement: &Value) -> bool {
     })
 }
 
-/// Those that are not zero.
+/// Collects the formatted amounts that are not zero.
 fn amounts(texts: impl Iterator<Item = String>) -> BTreeSet<String> {
     texts.filter(|amount| !amount.starts_with("0 ") && !amount.starts_with("0.00 ")).collect()
 }

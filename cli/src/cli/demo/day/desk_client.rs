@@ -1,4 +1,4 @@
-//! Calls a desk as a back office does: what has no definite answer is sent again.
+//! An HTTP client for the desk. Like a back-office system, it retries every request that has no definite result.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cli::http::{ServerTrust, send};
 
-/// How long a call is repeated at most.
+/// The maximum time for which a request is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(180);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -39,7 +39,7 @@ impl DeskClient {
         self.call(Method::POST, path, body.to_string()).await
     }
 
-    /// Fails unless every item succeeds.
+    /// Posts several items in one request, and fails unless every item succeeds.
     pub(super) async fn post_all(&self, path: &str, items: Vec<Value>) -> anyhow::Result<()> {
         self.post(path, &items.into()).await.map(drop)
     }

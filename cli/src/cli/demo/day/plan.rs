@@ -1,4 +1,4 @@
-//! The trades of a day, and the funds of its firms. Both follow from a seed.
+//! Generates the demo day's trades and the firms' funding deterministically from a seed.
 
 use std::collections::BTreeMap;
 
@@ -8,26 +8,26 @@ pub(super) const FIRMS: [&str; 10] =
     ["alder", "birch", "cedar", "elm", "fir", "hazel", "larch", "maple", "oak", "rowan"];
 /// The issuer of all assets.
 pub(super) const DEPOSITORY: &str = "depository";
-/// Symbol, name and decimals. The first is the cash.
+/// The symbol, name and decimal places of each asset. The first asset is the cash currency.
 pub(super) const ASSETS: [(&str, &str, u8); 4] = [
     ("USD", "US dollar", 2),
     ("BOND31", "4 % bond 2031", 0),
     ("BOND35", "3 % bond 2035", 0),
     ("SHARE", "Example share", 0),
 ];
-/// The last firms get no funds at noon.
+/// The number of firms, at the end of `FIRMS`, that receive no funds at noon.
 const SHORT_FIRMS: usize = 2;
-/// In cents.
+/// The largest cash difference, in cents, at which the two sides of a trade still match.
 const TOLERANCE: i128 = 2_500;
 const APPROVAL_ABOVE: i128 = 100_000_000;
 
-/// The places of a firm and of an asset.
+/// A firm's index in `FIRMS`, and an asset's index in `ASSETS`.
 pub(super) type Holding = (usize, usize);
 
-/// What is unusual about a trade.
+/// A special case that affects the matching or settlement of a trade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Twist {
-    /// The buyer's cash is less by so many cents.
+    /// The buyer's cash amount is lower than the seller's by this many cents.
     CashDiffers(i128),
     DueLater,
     SellerHolds,
@@ -47,13 +47,13 @@ pub(super) struct PlannedTrade {
 }
 
 impl PlannedTrade {
-    /// The buyer's and the seller's.
+    /// The buyer's and the seller's references for this trade.
     pub(super) fn references(&self) -> [String; 2] {
         [(self.buyer, 'B'), (self.seller, 'S')]
             .map(|(firm, side)| format!("{}-{side}{}", FIRMS[firm].to_uppercase(), self.number))
     }
 
-    /// Whether only funds can keep it from settling today.
+    /// Whether the trade can settle today, given sufficient funds.
     pub(super) fn may_settle(&self) -> bool {
         self.twist.is_none_or(|twist| matches!(twist, Twist::CashDiffers(cents) if cents <= TOLERANCE))
     }
@@ -67,7 +67,7 @@ impl PlannedTrade {
 #[derive(Debug)]
 pub(super) struct DayPlan {
     pub(super) trades: Vec<PlannedTrade>,
-    /// What each firm lacks if all trades settle that may.
+    /// The net amount of each asset that each firm needs in order to settle all trades that can settle today.
     shortfalls: BTreeMap<Holding, i128>,
 }
 
@@ -81,13 +81,13 @@ impl DayPlan {
         Self { trades, shortfalls }
     }
 
-    /// What the firms get in the morning, or at noon.
+    /// The amounts that the firms receive at noon if `is_noon`, and otherwise in the morning.
     pub(super) fn funds(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
         let share = move |(holding, lacking): (&Holding, &i128)| match lacking * 3 / 10 {
             morning if !is_noon => (*holding, morning),
             morning => (*holding, if holding.0 < FIRMS.len() - SHORT_FIRMS { lacking - morning } else { 0 }),
         };
-        // in parts that need no approval
+        // Split each amount into parts that are small enough to need no approval.
         let parts = |(holding, quantity): (Holding, i128)| {
             let left = std::iter::successors(Some(quantity), |left| Some(left - APPROVAL_ABOVE));
             left.take_while(|left| *left > 0).map(move |left| (holding, left.min(APPROVAL_ABOVE)))
@@ -95,7 +95,7 @@ impl DayPlan {
         self.shortfalls.iter().map(share).flat_map(parts)
     }
 
-    /// The same as instructions.
+    /// Builds the desk instructions that issue the morning or noon funding.
     pub(super) fn funding(&self, is_noon: bool) -> Vec<Value> {
         let issue = |(number, ((firm, asset), quantity)): (usize, (Holding, i128))| {
             let reference = format!("{}-{}", if is_noon { "NOON" } else { "OPENING" }, number + 1);
@@ -107,7 +107,8 @@ impl DayPlan {
         self.funds(is_noon).enumerate().map(issue).collect()
     }
 
-    /// Both sides of all trades. A seller's comes some time after its buyer's.
+    /// Builds the buyer's and the seller's instruction for every trade. Each seller's instruction comes some way after
+    /// the buyer's.
     pub(super) fn sides(&self, later_date: &str) -> Vec<Value> {
         let mut sides = Vec::new();
         for trade in &self.trades {

@@ -14,7 +14,8 @@ use crate::cli::doctor::repository::RepositoryReading;
 const START: &str = "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
 const FIX_BACKUP: &str = "follow the remedy under `backup`";
 
-/// The report of a running process if there is one, and otherwise of the most recent backup. The archive comes before a second repository.
+/// Selects the most relevant backup report. A running process is preferred, then the archive over other repositories,
+/// then the most recent backup.
 pub(super) fn backup_report(state: &ClusterState) -> Option<&wire::BackupReport> {
     state.statuses().filter_map(|status| status.backup.as_ref()).max_by_key(|report| {
         let is_archive = report.repository.as_ref().is_some_and(|repository| repository.is_archive);
@@ -30,7 +31,7 @@ fn is_running(report: &wire::BackupReport) -> bool {
     report.health.is_some() && is_recent(report)
 }
 
-/// What the repository holds now, and how that is known.
+/// Returns the repository's current contents, and a label for the source of that information.
 fn contents<'a>(evidence: &Evidence<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
     match evidence.repository {
         RepositoryReading::Read(contents) => Some((contents, "read from the repository")),
@@ -78,7 +79,8 @@ pub(super) fn backup(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-/// `stored_batch` is the last batch that the backup process has stored, which reveals a log that has lost its end.
+/// Checks that the repository has a snapshot and every batch after it. `stored_batch` is the last batch that the backup
+/// process reported storing, and reveals a truncated log.
 fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut Outcome) {
     const SNAPSHOT: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";

@@ -9,7 +9,7 @@ use proto::wire;
 use super::{Check, ClusterState, Outcome, condition_remedy, seconds};
 use crate::cli::prover::REPORT_AGE_MAX;
 
-/// Provers normally attest a batch within seconds.
+/// The attestation lag above which the check fails. Provers normally attest a batch within seconds.
 const ATTESTATION_LAG_MAX: Duration = Duration::from_secs(60);
 
 /// The name of each registered prover, with its latest report if it is running.
@@ -40,7 +40,7 @@ pub(super) fn attestation(state: &ClusterState) -> Outcome {
     } else if lag > ATTESTATION_LAG_MAX {
         outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), RESTART);
     }
-    // an open gap is the nodes' condition `proof_gap`
+    // Open gaps are reported separately, through the nodes' `proof_gap` health condition.
     match newest.and_then(|status| status.coverage.as_ref()).filter(|coverage| coverage.is_tracked) {
         None => outcome.add(
             "gaps in the proofs cannot be detected before protocol 12",

@@ -1,4 +1,4 @@
-//! The archive, the provers, storage settings and `offline/`.
+//! Tests of how `seriatim init` sets up the archive, the provers, the storage settings and `offline/`.
 
 use ::backup::StorageSettings;
 
