@@ -1,4 +1,4 @@
-//! Brings the check of the system forward: see crate `prerequisites`.
+//! Makes the check of the system's build prerequisites run early in the build; see the `prerequisites` crate.
 
 fn main() {
     prerequisites::wait();

@@ -1,5 +1,5 @@
-//! Isolates a test that changes the state of its whole process. Test programs include this file with `#[path]`, so that crates
-//! below `testing` can use it too.
+//! Isolates a test that changes process-wide state. Test binaries include this file with `#[path]`, so that the crates
+//! that `testing` depends on can use it too.
 
 use std::process::Command;
 use std::{env, thread};

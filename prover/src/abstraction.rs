@@ -24,28 +24,28 @@ pub(crate) use facts::{outcome_name, winner};
 pub struct Instance {
     /// The full pattern, with one element for every access, amount or member.
     pub pattern: Pattern,
-    /// The first transaction that it covers.
+    /// The first transaction that the obligation covers.
     pub transaction: usize,
-    /// The actual amounts, positions, counters and times, in the order in which the encoder declares them.
+    /// The concrete amounts, log positions, counters and times, listed in the encoder's declaration order.
     pub numbers: Vec<i128>,
-    /// What it is about.
+    /// The transaction, group, object or policy that the obligation concerns.
     pub subject: Subject,
 }
 
-/// What an obligation is about.
+/// The entity that a proof obligation concerns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// Its only transaction.
+    /// The obligation concerns a single transaction.
     Transaction,
-    /// The atomic group that starts with its first transaction.
+    /// The obligation concerns the atomic group that starts at the obligation's first transaction.
     Group,
-    /// An object, numbered in order of first mention.
+    /// The obligation concerns an object (an output, terms or a note). Objects are numbered by first mention.
     Object(usize),
-    /// A signing policy.
+    /// The obligation concerns a party's signing policy.
     Policy {
         /// The owner of the policy.
         party: Party,
-        /// The transaction of each access.
+        /// For each access to the policy, the transaction that made it.
         transactions: Vec<usize>,
     },
 }
@@ -55,7 +55,8 @@ impl Instance {
         Self { pattern, transaction, numbers: Vec::new(), subject: Subject::Transaction }
     }
 
-    /// The transaction of each [part](crate::formula::Label::part). A listed state has none.
+    /// Returns the transaction behind each [part](crate::formula::Label::part) of the obligation, or `None` for a part
+    /// that is a state listed in the evidence.
     pub(crate) fn parts(&self, index: &BatchIndex<'_>) -> Vec<Option<usize>> {
         let transaction = |mention| match mention {
             MentionKind::Access { transaction, .. } => Some(transaction),
@@ -72,10 +73,10 @@ impl Instance {
 
 type Visit<'a> = &'a mut dyn FnMut(&Instance);
 
-/// What the outcomes say about the execution of one transaction.
+/// The execution result that the claimed outcomes imply for one transaction.
 struct ClaimedResult {
     claim: Claim,
-    /// The index of the access that its rejection cites.
+    /// The index of the access that the transaction's rejection cites as its cause.
     cited: Option<usize>,
     winner: Option<TransactionId>,
     /// False in a failed group that contains a command. The evidence omits the outputs that the command selected before the
@@ -175,7 +176,7 @@ struct AssetTerm {
     flow: Flow,
 }
 
-/// Replaces `amounts` by those that a transaction moves, sorted by asset.
+/// Fills `amounts` with the amounts that a transaction moves, sorted by asset.
 fn collect_amounts(index: &BatchIndex<'_>, number: usize, amounts: &mut Vec<AssetTerm>) {
     let entry = index.transactions[number].entry;
     amounts.clear();
@@ -225,7 +226,8 @@ fn is_observable(group: &GroupPattern, unit: &[IndexedTransaction<'_>]) -> bool 
     group.completeness != Completeness::Complete || unit.len() == 1 || !unit.iter().any(is_rolled_back)
 }
 
-/// A complete group is executed up to the first member that claims a failure of its own.
+/// Builds the pattern of each member of an atomic group. A complete group executes up to the first member that is
+/// rejected for its own reason.
 fn member_patterns(entries: &[&Entry], completeness: Completeness) -> Vec<MemberPattern> {
     let (blamed, mut is_running) = (blamed_member(entries), completeness == Completeness::Complete);
     let pattern = |(member, entry)| {

@@ -1,21 +1,23 @@
-//! The prover: follows a ledger, proves each batch, and submits attestations to be ordered.
+//! The prover service, which follows a ledger, proves each batch, and submits attestations to the log.
 //!
 //! ```text
 //! nodes ─► evidence (two nodes) ─► signatures (workers) ─► replay (in order) ─► patterns (workers) ─► solver ─► run of batches ─► attestation ─► ledger
 //!    └───► heads (every node) ─► compared with what was proved
 //! ```
-//! The ledger keeps the attestations, so after a crash a prover continues after its last one there. On its own disk it keeps
-//! copies of the replay, so that it need not start at the first batch.
+//! The ledger stores the attestations, so after a crash a prover resumes after its last stored attestation. The prover
+//! saves checkpoints on its own disk, so that it need not replay from the first batch.
 //!
 //! Invariants:
-//! 1. A key attests no batch twice. It skips batches only if it cannot reach them or they need no more proofs, and returns to
-//!    any that the ledger reports as a gap.
-//! 2. Only one attestation is being submitted at a time. The next one covers everything proved in the meantime.
-//! 3. Refuted evidence is stored in a file, and the ledger is reported as wrong only if a second node serves it, too.
-//! 4. Nothing is judged from a copy of the replay until a node has confirmed the copy's last batch: a ledger that was
-//!    restored from a backup is not a wrong one.
-//! 5. Attesting a batch lets the ledger prune the history that had expired at that batch. A batch is therefore attested only
-//!    if a durable checkpoint, at or before it, needs none of that history. The checkpoint is kept until a later one is attested.
+//! 1. A key attests no batch twice. It skips batches only if it cannot reach them or they need no more proofs, and
+//!    returns to any that the ledger reports as a gap.
+//! 2. Only one attestation is in flight at a time. The next one covers everything proved in the meantime.
+//! 3. Refuted evidence is stored in a file, and the ledger is reported as wrong only if a second node serves the same
+//!    evidence.
+//! 4. No batch is checked from a checkpoint until a node has confirmed the checkpoint's last batch, so that a ledger
+//!    that was restored from a backup is not reported as wrong.
+//! 5. Attesting a batch lets the ledger prune the history that had expired at that batch. A batch is therefore attested
+//!    only if a durable checkpoint, at or before it, needs none of that history. The checkpoint is retained until a
+//!    later one is attested.
 //!
 //! Deliberately absent: the rules (crate `checker`), Z3 (the rest of this crate), Raft, storage.
 
@@ -50,7 +52,7 @@ pub use files::{Archiving, is_used_directory};
 pub use metrics::AttesterMetrics;
 use metrics::ProverState;
 
-/// How long one node may take to answer before the next one is asked.
+/// How long a node may take to respond before the next node is tried.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The options of a prover.
@@ -60,21 +62,22 @@ pub struct AttesterOptions {
     pub cluster: ClusterId,
     /// The key that signs attestations. It has to be in the ledger's configuration.
     pub key: SigningKey,
-    /// The directory for copies of the replay and refuted evidence.
+    /// The directory for prover checkpoints and refuted evidence.
     pub data_dir: PathBuf,
-    /// A copy of another prover's replay of this ledger, to start from if the directory has none. The history before it is
-    /// not needed then.
+    /// A checkpoint file from another prover of this ledger, which is imported if the data directory has no checkpoint.
+    /// The history before the checkpoint is then not needed.
     pub copy: Option<PathBuf>,
     /// The key that this prover's key replaces. Until its own key has attested something, the prover continues at the first
     /// batch that the previous key did not prove.
     pub succeeds: Option<Party>,
     /// The settings for proving.
     pub proving: ProverSettings,
-    /// The shortest time between two attestations, unless one is full. Each is an entry in the log.
+    /// The minimum time between two attestations, unless an attestation is full. Each attestation is a log entry.
     pub interval: Duration,
-    /// Without it, all of the past stays in memory.
+    /// Settings for moving old replay history to disk. If `None`, all history stays in memory.
     pub archiving: Option<Archiving>,
-    /// The threads that verify signatures and extract patterns. With one, the replay runs on it too.
+    /// The number of threads that verify signatures and extract patterns. If there is only one, the replay also runs on
+    /// that thread.
     pub workers: NonZeroUsize,
 }
 
@@ -106,7 +109,8 @@ pub struct AttesterDependencies {
     pub clock: Arc<dyn Clock>,
     /// The source of randomness for seeds and jitter.
     pub entropy: Arc<dyn Entropy>,
-    /// For simulations: blocks the runtime's thread while a batch is judged, so that judging takes no simulated time.
+    /// For simulations: blocks the runtime's thread while a batch is checked, so that the check takes no simulated
+    /// time.
     pub judged_at_once: bool,
     /// The provers from which a checkpoint is downloaded if the nodes have pruned a needed batch.
     pub peers: Vec<Arc<dyn CheckpointSource>>,
@@ -114,16 +118,18 @@ pub struct AttesterDependencies {
     pub archive: Option<Arc<dyn LogArchive>>,
 }
 
-/// Another prover of the same ledger.
+/// Another prover of the same ledger, from which checkpoints can be downloaded.
 pub trait CheckpointSource: std::fmt::Debug + Send + Sync {
-    /// Its address, for messages.
+    /// Returns the peer's address, for use in messages.
     fn name(&self) -> &str;
-    /// Writes its newest checkpoint before this batch to a file. Fails if it has none, or stops responding.
+    /// Downloads the peer's newest checkpoint that precedes batch `before` into `file`. Fails if the peer has no such
+    /// checkpoint or stops responding.
     fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, std::io::Result<()>>;
 }
 
 impl AttesterDependencies {
-    /// The nodes at their addresses, with this machine's clock and randomness. Must be called on a tokio runtime.
+    /// Creates the dependencies for the nodes in `access`, with the system clock and OS randomness. Must be called on a
+    /// tokio runtime.
     ///
     /// # Errors
     /// If an address is invalid.
@@ -174,7 +180,7 @@ pub struct Attester {
     comparing: JoinHandle<()>,
 }
 
-/// One node, with a client for it alone.
+/// A client that connects to exactly one node, with that node's address.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeClient {
     pub(crate) address: String,
@@ -206,18 +212,19 @@ impl Attester {
         Ok(Self { following: seams::tasks::spawn(following), comparing, shared, files, stop })
     }
 
-    /// Opens the newest copy of the replay, for a prover that cannot start at the first batch; `None` if there is none yet.
+    /// Opens the newest checkpoint, for another prover that cannot start at the first batch. Returns `None` if there is
+    /// no checkpoint yet.
     ///
     /// # Errors
-    /// If the directory cannot be read, or with `ResourceBusy` if too many copies are being read.
+    /// The directory cannot be read, or too many checkpoints are being exported (`ResourceBusy`).
     pub fn newest_copy(&self) -> std::io::Result<Option<std::fs::File>> {
         self.files.newest_copy(u64::MAX)
     }
 
-    /// Like [`Self::newest_copy`], but opens the newest checkpoint from which this batch can be replayed.
+    /// Opens the newest checkpoint from which `batch` can be replayed.
     ///
     /// # Errors
-    /// As [`Self::newest_copy`].
+    /// Fails for the same reasons as [`Self::newest_checkpoint`].
     pub fn copy_before(&self, batch: u64) -> std::io::Result<Option<std::fs::File>> {
         self.files.newest_copy(batch)
     }
@@ -228,12 +235,12 @@ impl Attester {
         self.shared.metrics()
     }
 
-    /// Stops the prover. First tries, for a limited time, to have everything proved attested, and writes the files that make
-    /// the next start short.
+    /// Stops the prover gracefully. For a limited time it tries to attest all proved batches, and it saves a checkpoint
+    /// to speed up the next start.
     #[compiled_once]
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
-        // the thread writes its files before it ends
+        // The checker thread saves its checkpoint before it exits.
         if let Err(fault) = (&mut self.following).await {
             tracing::warn!(%fault, "the prover did not stop cleanly; the next start resumes from its last checkpoint");
         }

@@ -1,4 +1,4 @@
-//! The proved patterns.
+//! The cache of proved patterns.
 //!
 //! The cache has two generations. When the younger is full, the older is dropped, so patterns in use stay cached. It
 //! exists only in memory: a pattern read from disk could not be trusted until it was proved again, which a restarted
@@ -25,7 +25,8 @@ pub struct PatternCache {
 #[derive(Debug, Default)]
 struct CacheGeneration {
     digests: HashMap<Pattern, Hash, RandomState>,
-    /// Does not decrease when an entry is removed, because the table keeps its size.
+    /// The memory charged to this generation. It does not decrease when an entry is removed, because the hash table
+    /// does not shrink.
     bytes: usize,
 }
 

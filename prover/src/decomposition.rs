@@ -19,7 +19,7 @@ pub struct Decomposition {
     pub patterns: Vec<UsedPattern>,
     /// The distinct instances that are also proved in full, as a spot check of canonicalisation and the cache.
     pub audits: Vec<Instance>,
-    /// Why the evidence is too malformed to have all of its obligations.
+    /// The error, if the evidence is too malformed for all of its obligations to be extracted.
     pub defect: Option<Finding>,
     pub(crate) components: usize,
     pub(crate) took: Duration,
@@ -30,9 +30,9 @@ pub struct Decomposition {
 pub struct UsedPattern {
     /// The canonical pattern.
     pub pattern: Pattern,
-    /// The first instance that uses it.
+    /// The first obligation that has this pattern.
     pub first: Arc<Instance>,
-    /// The first transaction of the instance behind each use.
+    /// For each use of the pattern, the first transaction of the obligation that uses it.
     pub uses: Vec<usize>,
 }
 

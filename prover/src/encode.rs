@@ -38,7 +38,7 @@ pub(crate) fn encode_named(instance: &Instance, names: &SymbolNames) -> Formula 
 /// Names that let several obligations share one SMT-LIB file.
 #[derive(Default)]
 pub(crate) struct SymbolNames {
-    /// Starts every symbol that belongs to this obligation alone.
+    /// The prefix of every symbol that is private to this obligation.
     pub(crate) prefix: String,
     /// The name of the transaction of each [part](Label::part).
     pub(crate) transactions: Vec<String>,
@@ -46,7 +46,7 @@ pub(crate) struct SymbolNames {
 
 struct Encoder<'a> {
     formula: Formula,
-    /// The remaining actual numbers, or `None` if numbers are symbolic.
+    /// The obligation's concrete numbers that have not been consumed yet, or `None` if numbers are symbolic.
     numbers: Option<std::slice::Iter<'a, i128>>,
     names: &'a SymbolNames,
 }
@@ -83,7 +83,7 @@ impl Encoder<'_> {
         self.formula.define_int(&self.local(name), value)
     }
 
-    /// The instance's next number, or a symbol for any number.
+    /// Returns the obligation's next concrete number or, when encoding a pattern, a new symbolic integer.
     fn next_number(&mut self, name: &str) -> Int {
         match self.numbers.as_mut().and_then(Iterator::next) {
             Some(value) => Int::from_i128(*value),
@@ -131,7 +131,8 @@ impl Encoder<'_> {
             (rules::EXPIRED, self.assume("expired", pattern.expired)),
             (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.head_unknown)),
         ];
-        // A lack of funds depends on outputs that the evidence does not list, so only its precedence is checked.
+        // Insufficient funds depend on outputs that the evidence does not list, so only the rejection's precedence is
+        // checked.
         let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
         let funds = funds.filter(|code| pattern.claim == Claim::Fails(*code)).map(|code| (code, truth(true)));
         let mut checks: Vec<_> =
@@ -172,7 +173,8 @@ impl Encoder<'_> {
 
     fn balance(&mut self, pattern: &BalancePattern) {
         let [mut inputs, mut changes, mut outputs, mut before, mut after] = [const { Vec::new() }; 5];
-        // the histories show that a transaction passes only in these states
+        // The history obligations show that a transaction succeeds only if its inputs are unspent and its outputs
+        // absent.
         let [spending, creating] = [(Role::Input, 1), (Role::Created, 0)].map(|(role, state)| {
             (number(state), ObjectUse::in_role(role).apply(&number(state), &truth(true), &number(2)))
         });
@@ -246,7 +248,8 @@ fn code_of(claim: Claim) -> Int {
     })
 }
 
-/// The rules only compare an index with the cited one, which is renamed to 0.
+/// Encodes an access index as -1, 0 or 1, relative to the index that a rejection cites. The rules use only that
+/// comparison.
 fn relative_index(rank: Comparison) -> Int {
     number(match rank {
         Comparison::Less => -1,

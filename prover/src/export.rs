@@ -23,11 +23,11 @@ Checks run in the order of their stage and then their index, and the first one t
 pub struct SmtFile {
     /// The file name, without its extension.
     pub name: String,
-    /// The content.
+    /// The SMT-LIB source text.
     pub text: String,
 }
 
-/// One file for each lemma.
+/// Exports each lemma as an SMT-LIB file.
 #[must_use]
 pub fn lemma_files() -> Vec<SmtFile> {
     let files = lemmas().into_iter().map(|lemma| {
@@ -67,7 +67,7 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
 /// One file for each pattern that a prover solves for this batch, named by the digest that attestations list.
 ///
 /// # Errors
-/// As for [`batch_file`].
+/// The evidence is too malformed for all of its obligations to be extracted.
 pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
     let (index, Decomposition { patterns, defect, .. }) =
         (BatchIndex::of(chunks)?, Decomposition::of(chunks, false, 0));
@@ -134,7 +134,8 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
 #[derive(Default)]
 struct Script {
     lines: Vec<String>,
-    /// Obligations repeat the facts about a transaction that they share.
+    /// The commands already emitted. Used to skip duplicates, because obligations repeat the facts about a shared
+    /// transaction.
     written: HashSet<String>,
     violations: Vec<String>,
 }

@@ -17,9 +17,9 @@ pub struct Label {
 /// Hypotheses, and the violations that would refute the claims.
 #[derive(Debug, Default)]
 pub struct Formula {
-    /// The SMT-LIB declarations of its symbols.
+    /// The SMT-LIB declarations of the formula's symbols.
     pub declarations: Vec<String>,
-    /// The hypotheses.
+    /// The hypotheses that the solver assumes.
     pub assertions: Vec<Bool>,
     /// All ways in which a claim can be wrong.
     pub violations: Vec<(Label, Bool)>,

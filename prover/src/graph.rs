@@ -16,15 +16,15 @@ use crate::index::BatchIndex;
 pub struct GraphNode {
     /// The id of the transaction.
     pub transaction: TransactionId,
-    /// Its place in the order.
+    /// The transaction's log position.
     pub sequence: Sequence,
-    /// The claimed reason, if it was rejected.
+    /// The name of the claimed rejection reason, if the transaction was rejected.
     pub rejected: Option<&'static str>,
     /// The transaction that used the output, terms or note first, if this one was rejected for that.
     pub lost_to: Option<TransactionId>,
-    /// Length of the longest chain of transactions that must come before it.
+    /// The length of the longest chain of transactions that must precede this transaction.
     pub level: usize,
-    /// The number of its connected component.
+    /// The index of the transaction's connected component.
     pub component: usize,
 }
 

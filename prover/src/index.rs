@@ -16,11 +16,12 @@ pub(crate) struct BatchIndex<'a> {
     pub(crate) transactions: Vec<IndexedTransaction<'a>>,
     /// The transactions of each unit, which is a single transaction or an atomic group.
     pub(crate) units: Vec<Range<usize>>,
-    /// In order of first mention.
+    /// The outputs, terms and notes that the batch refers to, sorted by first mention.
     pub(crate) objects: Vec<IndexedObject<'a>>,
-    /// In log order.
+    /// Every mention of an object, in log order.
     mentions: Vec<Mention<'a>>,
-    /// Empty if nothing has to be found by id: the batch has one chunk and no command.
+    /// Maps output ids to object indexes. Empty if no lookup by id is needed, because the batch has one chunk and no
+    /// command.
     outputs: HashMap<&'a OutputId, usize, RandomState>,
     keys: HashMap<TermsId, usize, RandomState>,
 }
@@ -36,13 +37,13 @@ pub(crate) struct IndexedTransaction<'a> {
 #[derive(Debug)]
 pub(crate) struct IndexedObject<'a> {
     pub(crate) name: ObjectName<'a>,
-    /// Its first and last mention.
+    /// The indexes of the object's first and last mention.
     mentions: Option<(usize, usize)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ObjectName<'a> {
-    /// An output, as the first chunk that names it lists it.
+    /// An output, with its entry in the first chunk that touches it.
     Output(&'a Touched),
     /// Terms or a note, by the key under which the ledger records its use.
     Key(TermsId),
@@ -65,7 +66,7 @@ pub(crate) enum MentionKind<'a> {
 }
 
 impl<'a> BatchIndex<'a> {
-    /// Fails unless each chunk lists every output that its transactions name exactly once.
+    /// Builds the index. Fails unless each chunk lists every output that its transactions touch exactly once.
     pub(crate) fn of(chunks: &[&'a Chunk]) -> Result<Self, Finding> {
         let entries = || chunks.iter().flat_map(|chunk| &chunk.entries);
         let (count, listed) = (entries().count(), chunks.iter().map(|chunk| chunk.touched.len()).sum());
@@ -189,7 +190,8 @@ impl<'a> BatchIndex<'a> {
         }
     }
 
-    /// The objects that a transaction names: its inputs, references and outputs, then its terms and notes in the order of their ids.
+    /// Returns the objects that a transaction accesses: its inputs, references and outputs, then its terms and notes
+    /// sorted by id.
     pub(crate) fn accesses(&self, transaction: usize) -> impl Iterator<Item = (usize, Role)> {
         self.mentions[self.transactions[transaction].mentions.clone()].iter().filter_map(|mention| match mention.kind {
             MentionKind::Access { role, .. } => Some((mention.object, role)),

@@ -19,7 +19,7 @@ use crate::solver::{ObligationSolver, SolverAnswer, SolverSettings};
 pub struct Lemma {
     /// A name that is valid in a file name.
     pub name: &'static str,
-    /// What it says.
+    /// The lemma's statement in plain English.
     pub statement: &'static str,
     /// A description of each of the formula's assertions.
     pub hypotheses: Vec<&'static str>,
@@ -62,7 +62,7 @@ pub fn prove_once() -> Result<usize, String> {
 /// Proves these lemmas, and returns their number.
 ///
 /// # Errors
-/// As for [`prove_once`].
+/// The solver refutes a lemma or cannot decide it.
 pub fn prove(lemmas: &[Lemma], settings: SolverSettings) -> Result<usize, String> {
     let mut solver = ObligationSolver::new(settings);
     for Lemma { name, formula, .. } in lemmas {

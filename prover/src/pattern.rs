@@ -25,7 +25,7 @@ pub enum Pattern {
     History(HistoryPattern),
     /// A transaction's claimed result agrees with its stateless checks.
     Transaction(TransactionPattern),
-    /// A transaction follows all that its stamp and signed head show to have completed.
+    /// A transaction comes after every transaction that its stamp and signed head show to have completed.
     Order(OrderPattern),
     /// A transaction changes the unspent total of one asset only by its supply change.
     Balance(BalancePattern),
@@ -44,8 +44,8 @@ impl Pattern {
     ///
     /// * A long history is divided into windows.
     /// * Equal terms of a balance occur only as their sum, which has the same sign as each of them.
-    /// * Adjacent equal members of a group lie on the same side of its only failing member.
-    /// * The other patterns are canonical when they are made.
+    /// * Adjacent equal members of a group are merged, because they are on the same side of its only failing member.
+    /// * The other patterns are already canonical.
     pub fn for_each_canonical(&self, mut visit: impl FnMut(&Self)) {
         match self {
             Self::History(full) => match full.windows() {
@@ -97,7 +97,8 @@ impl Pattern {
     }
 }
 
-/// Takes linear time, because the item types have few values.
+/// Collects the items into a sorted vector without duplicates. Takes linear time, because the item types have few
+/// distinct values.
 pub(crate) fn sorted_set<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut set = Vec::new();
     for item in items {
@@ -111,58 +112,60 @@ pub(crate) fn sorted_set<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
 /// The stateless checks of one transaction, and its claimed result.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct TransactionPattern {
-    /// It passes stateless validation, apart from the rules that a [`BalancePattern`] covers.
+    /// Whether the transaction passes stateless validation, apart from the rules that a [`BalancePattern`] covers.
     pub admissible: bool,
-    /// The ids and times in its outcome are its own. For a command, the consumed outputs are a valid selection.
+    /// Whether the ids and times in the outcome match the transaction and, for a command, the consumed outputs are a
+    /// valid selection.
     pub details_match: bool,
-    /// The log time has reached its `valid_until`.
+    /// Whether log time has reached the transaction's `valid_until`.
     pub expired: bool,
-    /// It is signed with a head that the ledger does not have.
+    /// Whether the transaction was signed with a head that the ledger does not have.
     pub head_unknown: bool,
-    /// The kinds of inputs that cannot be unlocked at the log time, each with its index compared with the cited one.
+    /// The distinct ways in which inputs cannot be unlocked at the log time, each with the input's index relative to
+    /// the input that the rejection cites.
     pub untimely_inputs: Vec<(Comparison, Expiry)>,
-    /// Its claimed result.
+    /// The transaction's claimed result.
     pub claim: Claim,
-    /// The role of the object that its rejection cites.
+    /// The role of the object that the transaction's rejection cites, if any.
     pub cited: Option<Role>,
 }
 
 /// The claimed result of executing one transaction, regardless of later members of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum Claim {
-    /// It passes every check.
+    /// The transaction passes every check.
     Passes,
-    /// It is rejected with this [code](ledger::Rejection::code).
+    /// The transaction is rejected with this [code](ledger::Rejection::code).
     Fails(u16),
-    /// It is not executed, because of its group.
+    /// The transaction is not executed, because its atomic group has failed or is incomplete.
     Skipped,
 }
 
-/// The index of an object in a transaction, compared with the one that its rejection cites.
+/// How an object's index in a transaction compares with the index of the object that the transaction's rejection cites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Comparison {
-    /// It comes earlier, or no object is cited.
+    /// The object comes before the cited object, or no object is cited.
     Less,
-    /// It is the cited object.
+    /// The object is the one that the rejection cites.
     Equal,
-    /// It comes later.
+    /// The object comes after the cited object.
     Greater,
 }
 
 /// How a transaction uses an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Role {
-    /// It consumes the output.
+    /// The transaction consumes the output.
     Input,
-    /// It requires the output to be unspent.
+    /// The transaction requires the output to be unspent, without consuming it.
     Reference,
-    /// It creates the output.
+    /// The transaction creates the output.
     Created,
-    /// It requires that the terms have not settled.
+    /// The transaction proposes the terms, which must not have settled.
     Proposed,
-    /// It settles the terms.
+    /// The transaction settles the terms.
     Settled,
-    /// It commits the note.
+    /// The transaction commits the note.
     Note,
 }
 
@@ -170,7 +173,7 @@ impl Role {
     pub(crate) const ALL: [Self; 6] =
         [Self::Input, Self::Reference, Self::Created, Self::Proposed, Self::Settled, Self::Note];
 
-    /// Whether a transaction that passes changes the object.
+    /// Returns whether a successful transaction modifies an object that it uses in this role.
     pub(crate) const fn writes(self) -> bool {
         !matches!(self, Self::Reference | Self::Proposed)
     }
@@ -179,22 +182,25 @@ impl Role {
 /// Why an allocation cannot be unlocked at the log time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub enum Expiry {
-    /// It is returned as expired, but has not expired yet.
+    /// The transaction refunds the allocation as expired, but the allocation has not expired yet.
     TooEarly,
-    /// It is settled, but has expired.
+    /// The transaction settles the allocation, but the allocation has expired.
     TooLate,
 }
 
 /// Which of a transaction's stamps are greater than its log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct OrderPattern {
-    /// The position after that of the previous transaction.
+    /// Whether the first free log position is greater than the transaction's position, which means that the position is
+    /// already taken.
     pub next_is_above: bool,
-    /// The number of transactions that its gateway had applied when it arrived.
+    /// Whether the invocation stamp (the number of transactions applied when this one arrived) is greater than the
+    /// transaction's log position.
     pub stamp_is_above: bool,
-    /// The same when the gateway responded, if that is known.
+    /// Whether the response stamp is greater than the transaction's log position; `None` if the stamp is unknown.
     pub response_is_above: Option<bool>,
-    /// The size of its signed head, if it has one. Its claimed result says whether the ledger accepted that head.
+    /// For a transaction with a signed head: whether the head's size is greater than the transaction's log position,
+    /// and the claimed result, which shows whether the ledger accepted the head.
     pub head_is_above: Option<(bool, Claim)>,
 }
 
@@ -203,7 +209,7 @@ pub struct OrderPattern {
 pub struct BalancePattern {
     /// Inputs and the supply change add up to the outputs. This is a stateless check, computed outside the solver.
     pub conserved: bool,
-    /// The amounts.
+    /// One term for each input, output and supply change of the asset.
     pub terms: Vec<Term>,
 }
 
@@ -228,7 +234,7 @@ pub enum Flow {
     },
     /// A created output.
     Output {
-        /// It is a negative position, and the transaction references a grant for it.
+        /// Whether the output is a negative position for which the transaction references a grant.
         granted: bool,
     },
 }
@@ -246,7 +252,7 @@ pub struct GroupPattern {
 /// Whether a batch contains all members of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum Completeness {
-    /// It does.
+    /// The batch contains all members of the group.
     Complete,
     /// The member with this index is the first that was sequenced earlier, so the rest cannot be executed.
     Barred(u16),
@@ -257,23 +263,23 @@ pub enum Completeness {
 /// A member of an atomic group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct MemberPattern {
-    /// The result of executing it.
+    /// The claimed result of executing the member.
     pub result: Claim,
-    /// Every outcome in the group that blames a member blames this one.
+    /// Whether the other members' rejections all name this member as the cause of the group's failure.
     pub blamed: bool,
-    /// Its recorded outcome.
+    /// The member's recorded outcome.
     pub outcome: MemberOutcome,
 }
 
 /// The recorded outcome of a group member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum MemberOutcome {
-    /// It was committed.
+    /// The member was committed.
     Committed,
-    /// It was rejected for a reason of its own.
+    /// The member was rejected because it failed a check itself.
     Rejected,
-    /// It was rejected because the blamed member failed with this code.
+    /// The member was rejected because another member failed with this code.
     OtherRejected(u16),
-    /// It was rejected because the member with this index was sequenced earlier.
+    /// The member was rejected because the member with this index was sequenced earlier.
     OtherSequenced(u16),
 }

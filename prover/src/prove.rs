@@ -52,15 +52,15 @@ pub struct SolverReport {
     pub verdict: Verdict,
     /// Digests of the patterns that were used.
     pub patterns: BTreeSet<Hash>,
-    /// The work that it took.
+    /// Counters and timings for the solver's work.
     pub statistics: ProofStatistics,
-    /// The answers of the solver, in order.
+    /// The result and duration of each solver query, in order.
     pub answers: Vec<TimedAnswer>,
     /// The batch's transactions for which the solver was called, because of a cache miss or an audit.
     pub solved_entries: BTreeSet<usize>,
 }
 
-/// An answer of the solver, with its duration.
+/// The result of one solver query, with its duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimedAnswer {
     /// The digest of the pattern.
@@ -71,14 +71,14 @@ pub struct TimedAnswer {
     pub audit: bool,
     /// Whether the pattern was proved.
     pub proved: bool,
-    /// Time for building the formula and for the answer, including retries.
+    /// The time taken to build and solve the formula, including retries.
     pub took: Duration,
 }
 
 /// The findings of both the linear checker and the solver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProofReport {
-    /// Proved only if both agree.
+    /// The combined verdict, which is "proved" only if both the replay and the solver accept the batch.
     pub verdict: Verdict,
     /// The linear checker's verdict.
     pub by_replay: Verdict,
@@ -86,9 +86,9 @@ pub struct ProofReport {
     pub by_solver: Verdict,
     /// Digests of the patterns that were used.
     pub patterns: BTreeSet<Hash>,
-    /// The work that it took.
+    /// Counters and timings for the proof.
     pub statistics: ProofStatistics,
-    /// The answers of the solver, in order.
+    /// The result and duration of each solver query, in order.
     pub answers: Vec<TimedAnswer>,
 }
 
@@ -98,11 +98,11 @@ pub struct Prover {
     audit_every: u64,
     solver: ObligationSolver,
     cache: PatternCache,
-    /// Without the lemmas, the obligations prove nothing.
+    /// The result of proving the lemmas: their count, or an error. Without the lemmas, the obligations prove nothing.
     lemmas: Result<usize, String>,
 }
 
-/// The verdict on evidence for which the replay and the solver have each given theirs.
+/// Combines the replay's and the solver's verdicts into the final verdict.
 pub(crate) fn combine(by_replay: &Verdict, by_solver: &Verdict) -> Verdict {
     match (by_replay, by_solver) {
         (Verdict::Proved, Verdict::Refuted(objection)) => Verdict::Inconclusive(format!(
@@ -137,12 +137,13 @@ impl Prover {
         self.solver.statistics()
     }
 
-    /// Like [`Self::judge_batch`], for a batch of one chunk.
+    /// Checks a batch that consists of a single chunk; see [`Self::check_batch`].
     pub fn judge(&mut self, chunk: &Chunk, replay: &mut Replay) -> ProofReport {
         self.judge_batch(&[chunk], replay)
     }
 
-    /// Judges the chunks of a batch by the replay and by the solver. The replay advances past the chunks that it accepts.
+    /// Checks the chunks of a batch with both the replay and the solver. The replay advances past the chunks that it
+    /// accepts.
     pub fn judge_batch(&mut self, chunks: &[&Chunk], replay: &mut Replay) -> ProofReport {
         let started = Instant::now();
         let by_replay =
@@ -159,7 +160,8 @@ impl Prover {
         self.solve_batch(&[chunk], replay_accepts)
     }
 
-    /// Judges the chunks of a batch without the replay. If the replay has accepted them, stateless validation is not repeated.
+    /// Checks the chunks of a batch with the solver only. If the replay has accepted them, stateless validation is not
+    /// repeated.
     pub fn solve_batch(&mut self, chunks: &[&Chunk], replay_accepts: bool) -> SolverReport {
         self.solve_decomposed(chunks, &Decomposition::of(chunks, replay_accepts, self.audit_every))
     }
@@ -272,7 +274,7 @@ impl Prover {
         }
     }
 
-    /// Judges a sequence of whole batches and signs the findings. Stops at the first batch that is not proved.
+    /// Checks a sequence of whole batches and signs the findings. Stops at the first batch that is not proved.
     ///
     /// # Errors
     /// The chunks are not a sequence of whole batches.
@@ -336,7 +338,7 @@ mod tests {
     use testing::fixture;
     use testing::scene::{Scene, lies};
 
-    /// The chunks of a lie, and a prover whose cache wrongly contains their patterns as proved.
+    /// Returns forged chunks, and a prover whose cache wrongly contains their patterns as proved.
     fn tampered(audit_every: u64) -> (Vec<Chunk>, Prover) {
         let scene = Scene::new();
         let lie = lies().into_iter().find(|lie| lie.name == "both spenders of one output committed");

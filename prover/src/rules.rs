@@ -33,8 +33,8 @@ pub(crate) const TOO_FRAGMENTED: u16 = 211;
 const TERMS_SETTLED: u16 = 213;
 const NOTE_REPEATED: u16 = 214;
 
-/// The codes of each stage of checks, in order of precedence. Stages are numbered from 1. Within a stage, checks run in the order
-/// in which the transaction names its objects.
+/// The rejection codes of each stage of checks, by precedence. Stages are numbered from 1. Within a stage, checks
+/// follow the sequence in which the transaction lists its objects.
 const STAGES: [&[u16]; 11] = [
     &[EXPIRED],
     &[HEAD_UNKNOWN],
@@ -124,7 +124,8 @@ impl ExecutionResult {
         all([check.exists.clone(), check.stage.eq(&self.stage), check.index.eq(&self.index)])
     }
 
-    /// Earlier checks pass, and the cited check fails as reported.
+    /// Returns the condition that `check` succeeds if it precedes the cited check, and fails as reported if it is the
+    /// cited check.
     pub(crate) fn agrees_with(&self, check: &RuleCheck) -> Bool {
         let is_earlier =
             any([check.stage.lt(&self.stage), all([check.stage.eq(&self.stage), check.index.lt(&self.index)])]);
@@ -152,7 +153,8 @@ pub(crate) struct ObjectUse {
 }
 
 impl ObjectUse {
-    /// The use for which `is` holds. If it holds for no role, the transaction does not name the object.
+    /// Builds the use from `has_role`, which gives the condition for each role. If no condition holds, the transaction
+    /// does not access the object.
     pub(crate) fn of(is: &dyn Fn(Role) -> Bool) -> Self {
         let readers = [
             (is(Role::Input), INPUT_UNKNOWN, INPUT_SPENT),
@@ -223,8 +225,8 @@ impl GroupRun {
     }
 }
 
-/// An object's state as derived from its own history. The history lacks group members that do not name the object, so it learns
-/// of a rollback from the recorded outcome.
+/// An object's state as derived from its own history. The history omits group members that do not access the object, so
+/// a rollback is inferred from the recorded outcome.
 #[derive(Clone)]
 pub(crate) struct DerivedState {
     /// The state that committed transactions have left.
@@ -261,7 +263,8 @@ pub(crate) fn may_create(amount: &Int, references_grant: Bool) -> Bool {
     any([amount.ge(0), references_grant])
 }
 
-/// A stamp or signed head shows that the first `seen` transactions were complete, so each `other` of them must come earlier.
+/// Returns the condition that the log position `other` precedes `position` if it is among the first `seen`
+/// transactions, which a stamp or signed head shows to have completed.
 pub(crate) fn follows_seen(position: &Int, seen: &Int, other: &Int) -> Bool {
     implies(&other.lt(seen), other.lt(position))
 }

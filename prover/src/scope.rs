@@ -4,20 +4,20 @@ use checker::{Chunk, Finding};
 
 use crate::index::{BatchIndex, is_command};
 
-/// What the obligations of a batch cover.
+/// Counts of the outputs, groups and other items that a batch's proof obligations cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProofScope {
-    /// The outputs that its transactions name.
+    /// The number of outputs that the batch's transactions touch.
     pub outputs: usize,
-    /// The outputs that several transactions name.
+    /// The number of outputs that more than one transaction touches.
     pub shared_outputs: usize,
     /// The terms and notes that can be used only once.
     pub terms_and_notes: usize,
-    /// The atomic groups.
+    /// The number of atomic groups.
     pub groups: usize,
     /// The transactions with a signed head.
     pub signed_heads: usize,
-    /// The commands. Only the replay knows which outputs are available to them.
+    /// The number of commands. Only the replay knows which outputs are available to a command.
     pub commands: usize,
 }
 

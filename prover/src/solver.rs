@@ -1,8 +1,9 @@
 //! A solver that decides one obligation after another. The solver and its terms belong to one OS thread.
 //!
-//! Answers depend on work, not on time. A query that exhausts Z3's resource limit is retried with larger limits, and is
-//! undecided only after the last of them. A wall-clock watchdog interrupts a query that hangs, but that attempt does not
-//! count: it is repeated with twice the time, so a slow machine reaches the same answer later.
+//! Results depend on the amount of work, not on elapsed time. A query that exhausts Z3's resource limit is retried with
+//! larger limits, and is undecided only after the last retry. A wall-clock watchdog interrupts a query that hangs, but
+//! that attempt does not count: it is repeated with twice the time, so a slow machine eventually reaches the same
+//! result.
 
 use std::time::{Duration, Instant};
 
@@ -49,21 +50,21 @@ impl SolverSettings {
     }
 }
 
-/// The answer to a query.
+/// The result of a solver query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SolverAnswer {
-    /// No claim can be wrong.
+    /// No violation is satisfiable, so all claims hold.
     Proved,
-    /// The claims that are wrong in one model, in the order of the formula.
+    /// The solver found a counterexample. Lists the claims that it violates, as they appear in the formula.
     Refuted(Vec<Label>),
-    /// The solver found no answer, for this reason.
+    /// The solver could not decide the query, for the given reason.
     Unknown(String),
 }
 
 /// Counters of a solver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SolverStatistics {
-    /// Attempts, except those that the watchdog interrupted.
+    /// The number of query attempts, excluding those that the watchdog interrupted.
     pub checks: u64,
     /// Attempts that reached their resource limit.
     pub unknown: u64,

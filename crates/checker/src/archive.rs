@@ -1,7 +1,8 @@
-//! The part of a replay's past that is kept outside of memory.
+//! Storage outside memory for the older part of a replay's history.
 //!
-//! Outcomes depend on all the history that a ledger keeps: who spent an output, whether terms have settled. A replay that
-//! forgot any of it could not judge exactly. So it moves these facts to an [`Archive`], and asks it whenever memory has no answer.
+//! Outcomes depend on all the history that a ledger retains, such as which transaction spent an output and whether
+//! terms have settled. A replay needs all of these facts to check outcomes exactly. It therefore moves them to an
+//! [`Archive`], which it queries when a lookup in memory misses.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,7 +17,7 @@ use crate::kept::ReplayedHistory;
 /// The rows (transactions, outputs and batches) that a replay gathers before it archives them: about 40 MB.
 pub const RECENT_ROWS: usize = 500_000;
 
-/// What a [`Fact`] is looked up by.
+/// The key by which a [`Fact`] is looked up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum FactKey {
     /// Finds [`Fact::Sequenced`] by its transaction.
@@ -29,21 +30,21 @@ pub enum FactKey {
     Root(Sequence),
 }
 
-/// Something that a replay has established about the past. Its encoding begins with that of its key.
+/// A record of past history that a replay has established. A fact's encoding begins with the encoding of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Fact {
-    /// A transaction has this place.
+    /// The transaction was sequenced at this log position.
     Sequenced(TransactionId, Sequence),
-    /// An output was consumed by this transaction. The place is that of its creator.
+    /// An output was consumed by this transaction. The log position is that of the transaction that created the output.
     Spent(Origin, OutputId, TransactionId, Sequence),
-    /// Terms were settled, or a note was committed, by the transaction at this place.
+    /// Terms were settled, or a note was committed, by the transaction at this log position.
     Settled(TermsId, TransactionId, Sequence),
-    /// At this size the log had this root. The number is the last batch that ended there.
+    /// The Merkle root of the log at this size, and the number of the last batch that ended at this size.
     Root(Sequence, Hash, u64),
 }
 
 impl Fact {
-    /// The key under which an archive holds it.
+    /// Returns the key under which an archive stores this fact.
     #[must_use]
     pub const fn key(&self) -> FactKey {
         match *self {
@@ -55,12 +56,12 @@ impl Fact {
     }
 }
 
-/// The beginning of the history that a ledger remembers.
+/// The start of the history that a ledger retains. Everything earlier has been pruned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistoryHorizon {
     pub(crate) place: Sequence,
     pub(crate) batch: u64,
-    /// The place from which notes and settled terms are remembered.
+    /// The log position from which notes and settled terms are retained.
     pub(crate) references: Sequence,
 }
 
@@ -69,7 +70,7 @@ impl HistoryHorizon {
         Self { place: kept.first(), batch: kept.first_batch(), references: kept.first_reference() }
     }
 
-    /// Whether the ledger still answers from this fact.
+    /// Returns whether `fact` is within the retained history.
     #[must_use]
     pub fn includes(&self, fact: &Fact) -> bool {
         match *fact {
@@ -80,14 +81,15 @@ impl HistoryHorizon {
     }
 }
 
-/// Storage for the facts of one replay. Its content ends with it, unless it is saved.
+/// Storage for the facts of one replay. The content is lost when the archive is dropped, unless it was saved.
 #[expect(clippy::missing_errors_doc, reason = "every method fails if the storage does")]
 pub trait Archive: Debug + Send + Sync {
     /// The fact that was last added under this key.
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>>;
-    /// Prepares, on any thread, for calls of [`Self::get`] with these keys. It changes no answer.
+    /// Prefetches these keys to speed up later calls of [`Self::get`]. May be called on any thread, and does not affect
+    /// results.
     fn prefetch(&self, _keys: &[FactKey]) {}
-    /// Adds facts. From now on, those that the horizon does not include may be dropped.
+    /// Adds facts. From now on, the archive may drop any fact that `horizon` does not include.
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()>;
     /// All facts, one for each key.
     fn facts(&self) -> Box<dyn Iterator<Item = io::Result<Fact>> + '_>;
@@ -95,24 +97,24 @@ pub trait Archive: Debug + Send + Sync {
     fn save(&self, directory: &Path) -> io::Result<()>;
 }
 
-/// Opens an archive that works somewhere below the first directory. It is empty, or starts with what was saved in the second,
-/// which it leaves unchanged.
+/// A function that opens an archive whose working files are under the first directory. The archive is empty, or starts
+/// with the content saved in the second directory, which is left unchanged.
 pub type OpenArchive = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
 
-/// An archive as a replay uses it. After its first failure, its answers count for nothing.
+/// A replay's handle to its archive. After the archive's first failure, lookup results are no longer trusted.
 #[derive(Debug, Clone)]
 pub(crate) struct ArchiveLink {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) recent_rows: usize,
-    /// The rows that stayed in memory when facts were last moved.
+    /// The number of rows that stayed in memory when facts were last moved to the archive.
     pub(crate) live_rows: usize,
-    /// How often the archive has received facts. A saved content counts once.
+    /// The number of times that facts were moved to the archive. Loading saved content counts as one move.
     pub(crate) moves: u64,
     pub(crate) fault: OnceLock<String>,
 }
 
 impl ArchiveLink {
-    /// The value, or `None` with the failure recorded.
+    /// Returns the value of `result`. On an error, records the failure and returns `None`.
     pub(crate) fn checked<T>(&self, result: io::Result<T>) -> Option<T> {
         result.map_err(|fault| self.fault.get_or_init(|| format!("the replay's archive failed: {fault}"))).ok()
     }

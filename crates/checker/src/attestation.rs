@@ -1,4 +1,5 @@
-//! Attestations: a prover's signed verdicts on runs of batches, chained, and verified without a solver.
+//! Attestations: a prover's signed verdicts on ranges of batches. They form a hash chain, and can be verified without a
+//! solver.
 //!
 //! An attestation is credible because of the evidence that it names, not because of its signature: anyone who has the
 //! chunks can replay them ([`Attestation::verify_evidence`]). The signature shows who is responsible for the verdict, and m
@@ -17,60 +18,62 @@ use crate::frontier::Frontier;
 use crate::replay::Replay;
 use crate::verdict::{Finding, Verdict};
 
-/// The version of the layout of attestations, so that a later one can change it.
+/// The version of the attestation format, which lets a later release change the format.
 pub const ATTESTATION_VERSION: u16 = 1;
-/// Most batches in one attestation, because a verifier holds all their evidence at once.
+/// The maximum number of batches in one attestation. It is bounded because a verifier holds all their evidence in
+/// memory.
 pub const BATCHES_MAX: usize = 1_024;
 /// The first version of the checker that verifies the signatures of transactions.
 const SIGNATURES_SINCE: u16 = 2;
 
-/// The subject of an attestation. Two provers that judged the same evidence make the same statement.
+/// The batches and evidence that an attestation covers. Two provers that checked the same evidence produce the same
+/// statement.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Statement {
-    /// The layout's version.
+    /// The version of the attestation format.
     pub version: u16,
     /// The ledger that these batches belong to.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
-    /// The first batch of the run.
+    /// The first batch that the statement covers.
     pub first_batch: u64,
-    /// The last batch of the run.
+    /// The last batch that the statement covers.
     pub last_batch: u64,
     /// The frontier before the first batch.
     pub before: Frontier,
     /// The frontier after the last batch.
     pub after: Frontier,
-    /// The evidence that was judged: [`Chunk::digest`] of each batch, in order. Two provers with overlapping runs agree on
-    /// the batches whose digests are equal.
+    /// The [`Chunk::digest`] of each checked batch, in order. Two provers with overlapping ranges agree on the batches
+    /// whose digests are equal.
     pub evidence: Vec<Hash>,
 }
 
-/// The versions of everything that judged the evidence.
+/// The versions of the components that checked the evidence.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Versions {
-    /// The serial rule of the checker.
+    /// The version of the checker's serial execution rules.
     pub checker: u16,
-    /// The encoding of patterns as formulas.
+    /// The version of the encoder that translates patterns into solver formulas.
     pub encoder: u16,
     /// The solver's name and version.
     pub solver: String,
 }
 
-/// The cost of judging.
+/// Counters and timings for the work of proving a range of batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, BorshSerialize, BorshDeserialize)]
 pub struct ProofStatistics {
-    /// Transactions that were judged.
+    /// The number of transactions that were checked.
     pub transactions: u64,
-    /// Chunks that contained them.
+    /// The number of evidence chunks that were checked.
     pub chunks: u64,
-    /// Sets of transactions that share no output with the others.
+    /// The number of components: sets of transactions that share no output with any other set.
     pub components: u64,
-    /// Windows, which are the proof obligations.
+    /// The number of proof obligations (windows).
     pub windows: u64,
-    /// Windows whose pattern had been proved before.
+    /// The number of proof obligations whose pattern was already proved.
     pub pattern_hits: u64,
-    /// Windows whose pattern had to be proved.
+    /// The number of proof obligations whose pattern had to be proved.
     pub pattern_misses: u64,
     /// Known patterns that were proved again as a check.
     pub audits: u64,
@@ -87,7 +90,7 @@ pub struct ProofStatistics {
 }
 
 impl ProofStatistics {
-    /// Adds the cost of another run. Sums saturate, because a signed attestation may claim any numbers.
+    /// Adds another set of statistics to these. Sums saturate, because a signed attestation may claim any numbers.
     pub fn add(&mut self, more: &Self) {
         for (sum, more) in [
             (&mut self.transactions, more.transactions),
@@ -111,15 +114,15 @@ impl ProofStatistics {
 /// The signed content of an attestation.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Findings {
-    /// The batches and the evidence that were judged.
+    /// The batches and the evidence that were checked.
     pub statement: Statement,
     /// One verdict for all batches of the statement.
     pub verdict: Verdict,
-    /// The versions of everything that led to the verdict.
+    /// The versions of the checker, encoder and solver that produced the verdict.
     pub versions: Versions,
     /// The patterns that were used, as digests of their keys, in ascending order and without duplicates.
     pub patterns: Vec<Hash>,
-    /// The cost of the verdict.
+    /// Counters and timings for the work that produced the verdict.
     pub statistics: ProofStatistics,
     /// The hash of the same prover's previous attestation; [`Attestation::NONE`] for its first.
     pub predecessor: Hash,
@@ -136,10 +139,10 @@ pub struct Attestation {
     pub signature: Signature,
 }
 
-/// Why an attestation proves nothing.
+/// The reason why an attestation fails verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttestationFault {
-    /// This program does not know the attestation's layout.
+    /// This binary does not support the attestation's format version.
     #[error("attestation version {0} is not supported by this binary")]
     Version(u16),
     /// The signer is not a trusted prover.
@@ -148,38 +151,38 @@ pub enum AttestationFault {
     /// The signature is not the prover's.
     #[error("the signature is not the prover's")]
     Signature,
-    /// Its frontiers do not delimit a run of whole batches, or the run has too many.
+    /// The attestation's frontiers do not delimit a range of whole batches, or the range is too long.
     #[error("the attestation does not cover whole batches: from {first} to {last}")]
     Run {
-        /// Its first batch.
+        /// The attestation's first batch.
         first: u64,
-        /// Its last batch.
+        /// The attestation's last batch.
         last: u64,
     },
-    /// It does not continue the previous attestation.
+    /// The attestation does not continue the chain from the previous attestation.
     #[error("the attestation of batch {batch} does not continue the previous attestation: {what}")]
     Chain {
-        /// Its first batch.
+        /// The attestation's first batch.
         batch: u64,
-        /// The part that does not continue the previous attestation.
+        /// A description of the mismatch with the previous attestation.
         what: &'static str,
     },
-    /// It claims a proof although obligations are undecided.
+    /// The attestation claims a proof although this many proof obligations are undecided.
     #[error("the verdict is proved, but {0} obligations are undecided")]
     Undecided(u64),
-    /// The evidence is not that which the attestation names.
+    /// The supplied evidence differs from the evidence that was attested.
     #[error("the evidence is not the one that was attested: {0}")]
     OtherEvidence(&'static str),
-    /// Its verdict is not a proof.
+    /// The attestation's verdict is something other than "proved".
     #[error("its verdict is {0}")]
     NotProved(Verdict),
-    /// The replay does not confirm its verdict.
+    /// Replaying the evidence contradicts the attestation's verdict.
     #[error("the replay contradicts the attestation: {0}")]
     Finding(#[from] Finding),
     /// Too few provers agree.
     #[error("{found} of {trusted} trusted provers proved it, {required} are required")]
     TooFew {
-        /// Different trusted provers with valid proofs from the same evidence.
+        /// The number of distinct trusted provers that proved the batch from the same evidence.
         found: usize,
         /// The number of trusted provers.
         trusted: usize,
@@ -202,7 +205,7 @@ impl Findings {
 }
 
 impl Statement {
-    /// The statement about these chunks, which have to be a run of whole batches.
+    /// Builds the statement for these chunks, which must cover a contiguous range of whole batches.
     ///
     /// # Errors
     /// If there are no chunks, or the last one does not end its batch.
@@ -235,7 +238,7 @@ impl Statement {
         self.evidence.get(usize::try_from(position).ok()?).copied()
     }
 
-    /// Checks that the frontiers delimit the run, and that there is one hash for each of its batches.
+    /// Checks that the frontiers delimit the range of batches, and that each batch has one evidence hash.
     fn is_well_formed(&self) -> Result<(), AttestationFault> {
         let Self { first_batch, last_batch, before, after, evidence, .. } = self;
         let batches = last_batch.checked_sub(*first_batch).and_then(|more| more.checked_add(1));
@@ -252,23 +255,24 @@ impl Attestation {
     /// The predecessor of a prover's first attestation.
     pub const NONE: Hash = Hash::from_bytes([0; 32]);
 
-    /// The hash by which the prover's next attestation names this one.
+    /// Returns this attestation's hash, which the prover's next attestation carries as its predecessor.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::from_bytes(tagged_hash(b"seriatim attest.", &[&canonical_bytes(self)]))
     }
 
-    /// Whether the prover says that it verified every signature of every transaction in these batches. That says nothing of
-    /// earlier batches, and counts only once [`Self::verify_signature`] has passed.
+    /// Returns whether the prover claims to have verified every transaction signature in these batches. The claim does
+    /// not cover earlier batches, and can be trusted only after [`Self::verify_signature`] has succeeded.
     #[must_use]
     pub const fn covers_signatures(&self) -> bool {
         self.findings.verdict.is_proved() && self.findings.versions.checker >= SIGNATURES_SINCE
     }
 
-    /// Checks the layout and the signature, and that the prover is trusted. Does not judge the verdict.
+    /// Checks the format and the signature, and that the prover is trusted. Does not check whether the verdict is
+    /// correct.
     ///
     /// # Errors
-    /// If one of these checks fails.
+    /// The attestation is malformed, its prover is not trusted, or its signature is invalid.
     pub fn verify_signature(&self, trusted: &[Party]) -> Result<(), AttestationFault> {
         let Findings { statement, verdict, statistics, .. } = &self.findings;
         if statement.version != ATTESTATION_VERSION {
@@ -288,11 +292,11 @@ impl Attestation {
         Ok(())
     }
 
-    /// Checks that it names this predecessor and begins at the frontier where that one ended. Checks neither its signature nor
-    /// its verdict.
+    /// Checks that the attestation refers to `predecessor` and begins at the frontier `before`. Checks neither the
+    /// signature nor the verdict.
     ///
     /// # Errors
-    /// If the predecessor or the frontier is another one.
+    /// The attestation has a different predecessor or starting frontier.
     pub fn verify_link(&self, before: &Frontier, predecessor: Hash) -> Result<(), AttestationFault> {
         let broken = |what| Err(AttestationFault::Chain { batch: self.findings.statement.first_batch, what });
         if self.findings.predecessor != predecessor {
@@ -307,18 +311,19 @@ impl Attestation {
     /// Checks signature and evidence: [`Self::verify_signature`], then [`Self::verify_evidence`].
     ///
     /// # Errors
-    /// If one of them is invalid.
+    /// The signature or the evidence is invalid.
     pub fn verify(&self, trusted: &[Party], chunks: &[Chunk], replay: &mut Replay) -> Result<(), AttestationFault> {
         self.verify_signature(trusted)?;
         self.verify_evidence(chunks, replay)
     }
 
-    /// Replays the attestation's evidence, whoever signed it. The replay advances past every chunk that it accepts.
+    /// Replays the attestation's evidence without checking who signed it. The replay advances past every chunk that it
+    /// accepts.
     ///
     /// # Errors
-    /// If the chunks are not the evidence that it names, if they do not begin at the replay's frontier, or if the replay
-    /// finds a wrong claim or a false signature in them, whether or not the attestation covers signatures. An attestation whose
-    /// verdict is not a proof is an error, too.
+    /// Fails if the chunks are not the attested evidence, if they do not begin at the replay's frontier, or if the
+    /// verdict is not "proved". Also fails if the replay finds a wrong claim or an invalid signature, whether or not
+    /// the attestation covers signatures.
     pub fn verify_evidence(&self, chunks: &[Chunk], replay: &mut Replay) -> Result<(), AttestationFault> {
         if !self.findings.verdict.is_proved() {
             return Err(AttestationFault::NotProved(self.findings.verdict.clone()));
@@ -337,7 +342,7 @@ impl Attestation {
 /// where that one ended. Returns the frontier after the last.
 ///
 /// # Errors
-/// The first attestation that breaks the chain, or that proves nothing.
+/// Returns the fault of the first attestation that is invalid, breaks the chain or is not a proof.
 pub fn verify_chain(
     attestations: &[Attestation],
     trusted: &[Party],
@@ -367,7 +372,7 @@ pub fn verify_chain(
 /// may cover runs of different lengths. Returns the hash of the evidence.
 ///
 /// # Errors
-/// If there are too few.
+/// Fewer than `required` trusted provers agree.
 pub fn verify_agreement(
     batch: u64,
     attestations: &[Attestation],

@@ -1,7 +1,7 @@
-//! Makes evidence from a node's records of its batches.
+//! Builds evidence chunks from a node's batch records.
 //!
-//! Nothing is judged here. Outcomes are the node's claims, and the states after them follow from these claims. Only the
-//! state before a batch is the reader's own, which its replay carries.
+//! This module validates nothing. Outcomes are the node's claims, and the resulting states are derived from those
+//! claims. Only the state before a batch comes from the caller's own replay.
 
 use std::ops::Range;
 
@@ -33,14 +33,14 @@ pub use crate::collected::Collected;
 pub struct Line {
     /// The transaction's outcome.
     pub record: OutcomeRecord,
-    /// The transaction, decoded from the bytes that were ordered.
+    /// The transaction, decoded from the bytes in the log.
     pub received: ReceivedTransaction,
-    /// The number of transactions that its gateway had applied when it answered, if known.
+    /// The number of transactions that the gateway had applied when it responded to the client, if known.
     pub responded: Option<Sequence>,
-    /// The place where each consumed output was created: for movements in the order of their inputs, for a command in the
-    /// order of its choice.
+    /// The log position at which each consumed output was created. The list follows the transaction's inputs or, for a
+    /// command, the outputs that the ledger selected.
     pub created_at: Vec<Sequence>,
-    /// The outputs that a command consumed. Movements name theirs themselves.
+    /// The outputs that a command consumed. Empty for other transactions, which list their inputs explicitly.
     pub chosen: Vec<(Origin, Contract)>,
 }
 
@@ -49,11 +49,11 @@ pub struct Line {
 pub struct Testimony {
     /// The head after the batch.
     pub head: Head,
-    /// Its transactions in their order.
+    /// The claims about each of the batch's transactions, in log order.
     pub lines: Vec<Line>,
     /// All members of each atomic group that was submitted in the batch.
     pub groups: Vec<Vec<TransactionId>>,
-    /// The change of the replicated configuration, if the batch is one.
+    /// The configuration change, if the batch is a configuration change rather than a bundle.
     pub change: Option<ConfigurationChange>,
 }
 
@@ -63,19 +63,20 @@ pub enum TestimonyFault {
     /// The bundle is not valid.
     #[error(transparent)]
     Bundle(#[from] BundleFault),
-    /// An outcome refers to a member that the bundle does not have, or that is not its transaction.
+    /// The outcome at this log position refers to a bundle member that is missing or is a different transaction.
     #[error("the outcome at place {0} has no transaction in the bundle")]
     Member(Sequence),
-    /// The record lists more, fewer or other consumed outputs than its committed transactions have.
+    /// The consumed outputs that the record lists do not match the inputs of its committed transactions.
     #[error("it tells of other consumed outputs than its transactions have")]
     Consumed,
 }
 
 impl Testimony {
-    /// Reads a node's record of a batch. Such records do not say when transactions were answered.
+    /// Extracts the claims from a node's batch record. Batch records contain no response times, so `responded` is
+    /// `None`.
     ///
     /// # Errors
-    /// If the parts of the record do not belong together.
+    /// The parts of the record are inconsistent with each other.
     pub fn of_record(record: &BatchRecord) -> Result<Self, TestimonyFault> {
         let BatchRecord { head, records, change, .. } = record;
         let bundle = if records.is_empty() { None } else { Some(record.unpacked(&Limits::V1)?) };
@@ -97,7 +98,7 @@ impl Testimony {
         if creators.next().is_some() || commands.next().is_some() {
             return Err(TestimonyFault::Consumed);
         }
-        // if a member does not decode, its submission has no places in the order
+        // A submission with a member that cannot be decoded was never sequenced, so it is skipped.
         let submissions = bundle.iter().flat_map(|(_, layout)| layout.submissions());
         let groups = submissions.filter(|submission| submission.members.len() > 1).filter_map(|submission| {
             submission.members.clone().map(|member| Some(decode(member)?.id())).collect::<Option<Vec<_>>>()
@@ -107,7 +108,8 @@ impl Testimony {
     }
 }
 
-/// The places where a committed transaction's inputs were created and, for a command, these inputs.
+/// Returns the log positions at which a committed transaction's inputs were created and, for a command, the inputs
+/// themselves.
 #[expect(clippy::type_complexity, reason = "two parts of a line")]
 fn consumed<'a>(
     record: &OutcomeRecord,
@@ -139,30 +141,31 @@ fn consumed<'a>(
     }
 }
 
-/// Most transactions of a chunk. Larger chunks need more solver time per transaction (measured with contention), and
-/// smaller ones repeat the frontiers more often. A larger batch is split into chunks of about the same size.
+/// The maximum number of transactions in a chunk. Larger chunks need more solver time per transaction (measured with
+/// contention), and smaller chunks repeat the frontiers more often. A larger batch is split into chunks of about equal
+/// size.
 pub const CHUNK_TRANSACTIONS_MAX: usize = 200;
 
-/// The chunks of a batch, which has to be the next one for the replay.
+/// Builds the evidence chunks of a batch, which must be the next batch that `replay` expects.
 #[must_use]
 pub fn chunks(testimony: &Testimony, replay: &Replay) -> Vec<Chunk> {
     chunks_of(testimony, replay, CHUNK_TRANSACTIONS_MAX)
 }
 
-/// Like [`chunks`], with another maximum size.
+/// Builds the evidence chunks of a batch like [`chunks`], with `transactions_max` as the chunk size limit.
 #[must_use]
 pub fn chunks_of(testimony: &Testimony, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
     let collected = collected_of(testimony.clone(), &[], replay, transactions_max);
     collected.into_iter().map(|collected| collected.chunk).collect()
 }
 
-/// Like [`chunks`], for [`Replay::accept_collected`].
+/// Builds the evidence chunks of a batch like [`chunks`], in the form that [`Replay::accept_collected`] takes.
 #[must_use]
 pub fn collected(testimony: Testimony, replay: &Replay) -> Vec<Collected> {
     collected_of(testimony, &[], replay, CHUNK_TRANSACTIONS_MAX)
 }
 
-/// `precomputed` is empty, or has an item for each line.
+/// Builds the evidence chunks of a batch. `precomputed` is either empty or has one item per transaction.
 pub(crate) fn collected_of(
     testimony: Testimony,
     precomputed: &[Precomputed],
@@ -197,7 +200,8 @@ pub(crate) fn collected_of(
     ranges.into_iter().enumerate().map(chunk).collect()
 }
 
-/// Splits only between units: a group stays together, even if its chunk then exceeds the maximum.
+/// Splits a batch's transactions into one index range per chunk. An atomic group is never split, even if its chunk then
+/// exceeds the maximum.
 fn ranges(lines: &[Line], transactions_max: usize) -> Vec<Range<usize>> {
     let chunks = lines.len().div_ceil(transactions_max.max(1)).max(1);
     let target = lines.len().div_ceil(chunks).max(1);
@@ -227,8 +231,8 @@ struct Collector<'a> {
     log: merkle::MerkleFrontier,
 }
 
-/// Indexes into the list of touched outputs. `named` has a transaction's inputs, whose number is `inputs`, and then its
-/// references.
+/// A transaction's indexes into the chunk's list of touched outputs. `declared` holds the `input_count` inputs,
+/// followed by the reference inputs.
 #[derive(Default)]
 struct CollectedSlots {
     named: Vec<usize>,
@@ -236,7 +240,7 @@ struct CollectedSlots {
     created: Vec<usize>,
 }
 
-/// The outputs that a chunk lists so far.
+/// The list of outputs that a chunk touches, while the chunk is being built.
 struct Listing {
     touched: Vec<Touched>,
     by_id: NameMap<OutputId, usize>,
@@ -298,8 +302,9 @@ impl Collector<'_> {
         }
     }
 
-    /// Lists the outputs that a transaction consumes, references and creates: those that it names itself, and those that it is
-    /// said to have chosen. `known` has the states of all outputs that movements name, in the same order.
+    /// Adds the outputs that a transaction consumes, references and creates to the list. For a command, the inputs are
+    /// those that the node claims to have selected. `prior_states` yields the state of each explicitly declared input
+    /// and reference, in order.
     fn slots(
         &self,
         line: &Line,
@@ -344,7 +349,7 @@ impl Collector<'_> {
         let invoked = entries.iter().map(|entry| entry.invoked).max();
         let real_time = invoked.map_or(self.frontier.real_time, |invoked| invoked.max(self.frontier.real_time));
         self.frontier = match head {
-            // claimed by the node
+            // At the end of a batch, the frontier is taken from the head that the node claims.
             Some(head) => Frontier {
                 batch: head.batch,
                 standing: Standing::BetweenBatches,
@@ -367,7 +372,7 @@ impl Collector<'_> {
         };
     }
 
-    /// Records this chunk's effects for the batch's next chunk. Returns the digest of the live outputs after it.
+    /// Records this chunk's effects for the batch's next chunk. Returns the UTXO set digest after the chunk.
     fn carry_over(&mut self, listing: &Listing) -> UnspentDigest {
         let mut unspent = self.frontier.unspent;
         for output in &listing.touched {
@@ -381,7 +386,7 @@ impl Collector<'_> {
         unspent
     }
 
-    /// All members of each group of which only some members have places here.
+    /// Returns the full member list of each atomic group that is only partly sequenced among these transactions.
     fn barred(&self, lines: &[Line]) -> Vec<Vec<TransactionId>> {
         if self.groups.is_empty() {
             return Vec::new();
@@ -397,7 +402,8 @@ impl Collector<'_> {
     }
 }
 
-/// The observations that follow from the node's claims: the places of consumed outputs, and the evidence of rejections.
+/// Returns the observations that the node's claims imply: the log positions that created the consumed outputs, and the
+/// evidence of rejections.
 fn observations(line: &Line, inputs: usize, named: usize) -> Vec<Option<Fate>> {
     let observation = |position: usize| match &line.record.outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, winner, .. }) if usize::from(*input) == position => {
@@ -449,7 +455,7 @@ impl Listing {
     }
 }
 
-/// The inputs and references that a transaction names itself, in order.
+/// Returns the inputs and then the reference inputs that a transaction declares explicitly. A command has none.
 fn named(line: &Line) -> impl Iterator<Item = (&Origin, &Contract)> {
     let movements = match &line.received.transaction().body.intent {
         Intent::Movements(movements) => Some(movements),
@@ -461,7 +467,7 @@ fn named(line: &Line) -> impl Iterator<Item = (&Origin, &Contract)> {
     })
 }
 
-/// The number of outputs that a transaction names itself.
+/// Returns the number of inputs, reference inputs and outputs that a transaction declares explicitly.
 fn count_outputs(line: &Line) -> usize {
     let created = match &line.received.transaction().body.intent {
         Intent::Movements(movements) => movements.outputs.len(),

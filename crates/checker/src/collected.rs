@@ -1,23 +1,24 @@
-//! Chunks whose hashes need no second check. Only [`crate::collect`] makes them.
+//! Locally built chunks, whose hashes need not be verified again. Only [`crate::collect`] constructs them.
 
 use ledger::merkle;
 
 use crate::evidence::Chunk;
 
-/// A chunk that this process made. The identifiers of its outputs and the log after its entries were computed here, so a
-/// replay need not compute these hashes again. Nothing that depends on state was judged.
+/// A chunk that this process built. Its output ids and the resulting Merkle log were computed locally, so a replay need
+/// not recompute those hashes. No stateful check has been run on the chunk.
 #[derive(Debug, Clone)]
 pub struct Collected {
     pub(crate) chunk: Chunk,
     pub(crate) log_after: merkle::MerkleFrontier,
-    /// Whether the replay need not verify its signatures: see [`crate::signatures::Screened`].
+    /// Whether the replay may skip verifying the chunk's signatures, because [`crate::signatures`] has already handled
+    /// them.
     pub(crate) is_signed: bool,
-    /// Whether [`crate::precomputed::Precomputed::keeps_rules`] holds for all its transactions.
+    /// Whether all of the chunk's transactions have already passed stateless validation.
     pub(crate) keeps_rules: bool,
 }
 
 impl Collected {
-    /// The evidence, which nobody has judged yet.
+    /// Returns the evidence chunk, which has not been checked yet.
     #[must_use]
     pub const fn chunk(&self) -> &Chunk {
         &self.chunk

@@ -1,4 +1,4 @@
-//! A second implementation of commands: the positions that they consume, and the outputs that they create.
+//! The checker's independent implementation of commands: which positions they consume, and which outputs they create.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use crate::counts::{check_count, to_u16};
 /// A position that a command can consume, or has consumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// The output's identifier. Commands choose in ascending order of it.
+    /// The output's id. Commands select their inputs in ascending id order.
     pub id: OutputId,
     /// The output's origin.
     pub origin: Origin,
-    /// The position itself.
+    /// The position's asset, owner and quantity.
     pub position: Position,
 }
 
@@ -44,7 +44,7 @@ pub fn needs(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>
     Ok(needs)
 }
 
-/// Checks the order-free rules of commands.
+/// Runs stateless validation on a command.
 pub(crate) fn judge(command: &Command, signers: &[Party], limits: &Limits) -> Result<(), Rejection> {
     let legs = legs(command);
     check_count(Counted::Legs, legs.len(), limits.legs_max)?;
@@ -60,8 +60,8 @@ pub(crate) fn judge(command: &Command, signers: &[Party], limits: &Limits) -> Re
     needs(command).map(|_| ())
 }
 
-/// Chooses the positions that a command consumes: for each need, the first ones that cover it. `next` returns the first
-/// live position above zero of an owner and asset after an identifier.
+/// Selects the positions that a command consumes: for each payer and asset, the first positions that cover the required
+/// amount. `next` returns the first unspent, positive position of an owner and asset after the given id.
 ///
 /// # Errors
 /// If the positions do not cover the command, or it would need more than a command may consume.

@@ -1,4 +1,5 @@
-//! The contracts of live outputs in a compact form: each party and asset is stored once, however many outputs name it.
+//! Compact storage for the contracts of unspent outputs. Each party and asset is stored once, however many outputs
+//! refer to it.
 
 use std::hash::Hash;
 
@@ -7,7 +8,7 @@ use ledger::{Allocation, AssetType, Contract, Grant, LogTime, Party, Position, Q
 use crate::hashing::{NameHashing, NameMap};
 use crate::segments::Segments;
 
-/// The place where a contract is stored.
+/// A handle to a stored contract: its kind, and its index among the contracts of that kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContractSlot {
     Position(u32),
@@ -15,7 +16,7 @@ pub(crate) enum ContractSlot {
     Allocation(u32),
 }
 
-/// The stored contracts.
+/// A store of contracts with interned parties and assets.
 #[derive(Debug, Clone)]
 pub(crate) struct Contracts {
     parties: Interner<Party>,
@@ -50,7 +51,8 @@ struct StoredAllocation {
 }
 
 impl Contracts {
-    /// An empty store. The seed keeps authors of transactions from choosing names that all fall into one bucket.
+    /// Creates an empty store. The hash seed prevents clients from choosing parties or assets that all fall into one
+    /// hash bucket.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             parties: Interner::new(seed),
@@ -109,7 +111,7 @@ impl Contracts {
         }
     }
 
-    /// Whether the data at the place itself match this contract: everything except its parties and its asset.
+    /// Returns whether the contract in `slot` matches `contract` in every field except the interned parties and asset.
     pub(crate) fn resembles(&self, place: ContractSlot, contract: &Contract) -> bool {
         match (place, contract) {
             (ContractSlot::Position(place), Contract::Position(position)) => {
@@ -126,12 +128,13 @@ impl Contracts {
         }
     }
 
-    /// Whether this contract is stored at the place.
+    /// Returns whether `slot` holds exactly this contract.
     pub(crate) fn is(&self, place: ContractSlot, contract: &Contract) -> bool {
         self.resembles(place, contract) && self.names_are(place, contract)
     }
 
-    /// Whether the parties and the asset match, too. Call it only if [`Self::resembles`] holds.
+    /// Returns whether the interned parties and asset in `slot` match `contract`. Call it only if
+    /// [`Self::inline_fields_match`] holds.
     pub(crate) fn names_are(&self, place: ContractSlot, contract: &Contract) -> bool {
         let named = |asset: u32, is: &AssetType, party: u32, who: &Party| {
             self.assets.get(asset) == Some(is) && self.parties.get(party) == Some(who)
@@ -175,11 +178,11 @@ impl Contracts {
     }
 }
 
-/// Numbers for names (parties or assets). A name is kept as long as a contract refers to it.
+/// Assigns compact numbers to values (parties or assets). A value is retained as long as a contract refers to it.
 #[derive(Debug, Clone)]
 struct Interner<T> {
     numbers: NameMap<T, u32>,
-    /// Each name, with the number of references to it.
+    /// Each interned value, with its reference count.
     names: Slab<(T, u32)>,
 }
 
@@ -188,7 +191,7 @@ impl<T: Copy + Eq + Hash> Interner<T> {
         Self { numbers: NameMap::with_hasher(NameHashing::with_seed(seed)), names: Slab::default() }
     }
 
-    /// Returns the name's number, and counts one more reference to it.
+    /// Returns the value's number, and increments its reference count.
     fn intern(&mut self, name: &T) -> u32 {
         let names = &mut self.names;
         let number = *self.numbers.entry(*name).or_insert_with(|| names.insert((*name, 0)));
@@ -212,7 +215,7 @@ impl<T: Copy + Eq + Hash> Interner<T> {
     }
 }
 
-/// A list that reuses its free places.
+/// A list that reuses the slots of removed values.
 #[derive(Debug, Clone)]
 struct Slab<T> {
     slots: Segments<T>,
@@ -245,7 +248,7 @@ impl<T: Copy> Slab<T> {
         }
     }
 
-    /// Removes and returns the value. Its place can be reused.
+    /// Removes and returns the value at `index`, and frees its slot for reuse.
     fn remove(&mut self, place: u32) -> Option<T> {
         let value = *self.get(place)?;
         self.free.push(place);

@@ -1,8 +1,8 @@
-//! Copies of a replay as bytes, from which it can continue without the earlier history.
+//! Prover checkpoints: serialised replay states, from which a replay can resume without the earlier history.
 //!
-//! A copy that can be read is complete, but not necessarily true. Whatever a replay takes from a copy appears in the
-//! evidence of the batches that use it. So a reader who compares that evidence with the attestations of trusted provers
-//! need not trust the source of the copy.
+//! A checkpoint that decodes is complete, but not necessarily correct. Any state that a replay takes from a checkpoint
+//! appears in the evidence of the batches that use that state. A verifier that compares this evidence with the
+//! attestations of trusted provers therefore need not trust the checkpoint's source.
 
 mod stream;
 
@@ -18,7 +18,7 @@ pub use stream::{MemoryCopy, read, write};
 
 const DOMAIN: &[u8; 16] = b"seriatim replay.";
 
-/// A replay between two batches.
+/// The saved state of a replay at a batch boundary.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ReplayCopy {
     cluster: ClusterId,
@@ -26,57 +26,58 @@ pub struct ReplayCopy {
     snapshot: Snapshot,
 }
 
-/// Why bytes are not a valid copy.
+/// The reason why a prover checkpoint cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CopyFault {
-    /// The bytes are not what was written: cut off, damaged, or not a copy at all.
+    /// The data is truncated, corrupt or not a checkpoint.
     #[error("the file is truncated, corrupt or not a prover checkpoint")]
     Damaged,
-    /// Another version wrote the copy.
+    /// The checkpoint was written by an incompatible version.
     #[error("the prover checkpoint cannot be read: {0}")]
     Unreadable(String),
-    /// It is a prover's own file, which lacks the archived past.
+    /// The file is a prover's local checkpoint, which is missing the archived history.
     #[error(
         "the file contains only the in-memory part of a prover checkpoint: download a complete checkpoint from the \
          prover (GET /v1/replay-copy)"
     )]
     Partial,
-    /// The copy is from another ledger.
+    /// The checkpoint belongs to another ledger.
     #[error("the prover checkpoint belongs to ledger {0}")]
     OtherLedger(ClusterId),
-    /// Its parts contradict each other.
+    /// The checkpoint is internally inconsistent.
     #[error(transparent)]
     Contradictory(#[from] SnapshotFault),
 }
 
 impl ReplayCopy {
-    /// A copy of a replay; `None` if it is inside a batch, or a part of it is archived.
+    /// Takes a checkpoint of a replay. Returns `None` if the replay is in the middle of a batch or has archived part of
+    /// its history.
     #[must_use]
     pub fn of(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
         replay.snapshot().map(|snapshot| Self { cluster, group, snapshot })
     }
 
-    /// The last batch that the copy includes.
+    /// Returns the last batch that the checkpoint includes.
     #[must_use]
     pub const fn batch(&self) -> u64 {
         self.snapshot.frontier.batch
     }
 
-    /// The frontier that the copied replay had reached.
+    /// Returns the frontier at which the checkpoint was taken.
     #[must_use]
     pub const fn frontier(&self) -> &Frontier {
         &self.snapshot.frontier
     }
 
-    /// The bytes of the copy: a hash of the content, then the content.
+    /// Encodes the checkpoint as a hash of the content, followed by the content.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let content = canonical_bytes(self);
         [tagged_hash(DOMAIN, &[&content]).as_slice(), &content].concat()
     }
 
-    /// Reads a copy from its bytes, all of it into memory.
+    /// Decodes a checkpoint, loading all of it into memory.
     ///
     /// # Errors
     /// If the bytes are not what [`Self::to_bytes`] or [`write()`] wrote.
@@ -102,10 +103,10 @@ impl ReplayCopy {
         borsh::from_slice(content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))
     }
 
-    /// Restores the replay of this ledger. Authors of transactions should not know the seed.
+    /// Restores the replay of the ledger `cluster`. `seed` seeds the hash maps, and should be unknown to clients.
     ///
     /// # Errors
-    /// If the copy is from another ledger, or contradicts itself.
+    /// The checkpoint belongs to another ledger or is internally inconsistent.
     pub fn replay(&self, cluster: ClusterId, seed: u64) -> Result<Replay, CopyFault> {
         if self.cluster != cluster {
             return Err(CopyFault::OtherLedger(self.cluster));

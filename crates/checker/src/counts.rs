@@ -1,4 +1,4 @@
-//! Counts and indexes, as limits bound them and rejections report them.
+//! Checks counts against limits, and converts counts and indexes to the integer types that rejections use.
 
 use ledger::Rejection;
 use ledger::rejection::Counted;

@@ -1,6 +1,6 @@
-//! Evidence: a ledger's claims about a run of transactions.
+//! Evidence: a ledger's claims about a range of consecutive transactions.
 //!
-//! Everything here is a claim, and any part of it may be wrong. A chunk lies within one batch and never splits an atomic
+//! All evidence is unverified, and any part of it may be wrong. A chunk belongs to one batch and never splits an atomic
 //! group.
 
 use std::cell::Cell;
@@ -20,32 +20,32 @@ use ledger::{
 use crate::frontier::Frontier;
 use crate::hashing::{NameHashing, NameMap};
 
-/// The state of an output at a place in the order.
+/// The status of an output at a given log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub enum Fate {
     /// The output was never created.
     Absent,
-    /// The output exists and is not consumed.
+    /// The output exists and is unspent.
     Live {
-        /// The place of the transaction that created it.
+        /// The log position of the transaction that created the output.
         created_at: Sequence,
     },
     /// The output was consumed.
     Spent {
-        /// The transaction that consumed it.
+        /// The transaction that consumed the output.
         by: TransactionId,
     },
 }
 
 impl Fate {
-    /// Whether the output can be consumed.
+    /// Returns whether the output exists and is unspent.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         matches!(self, Self::Live { .. })
     }
 }
 
-/// An output that a chunk names, with its states. It need not exist.
+/// An output that a chunk refers to, with its state before and after the chunk. The output need not exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Touched {
     /// The output's identifier.
@@ -54,9 +54,9 @@ pub struct Touched {
     pub origin: Origin,
     /// The output's content.
     pub contract: Contract,
-    /// Its state before the chunk.
+    /// The output's state before the chunk.
     pub before: Fate,
-    /// Its state after the chunk.
+    /// The output's state after the chunk.
     pub after: Fate,
 }
 
@@ -88,24 +88,24 @@ impl TouchedPolicy {
     }
 }
 
-/// One transaction of the order.
+/// One sequenced transaction, with the ledger's claims about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place in the order.
+    /// The transaction's log position.
     pub sequence: Sequence,
-    /// The transaction, decoded from the bytes that were ordered.
+    /// The transaction, decoded from the bytes in the log.
     pub received: ReceivedTransaction,
     /// The claimed outcome.
     pub outcome: RecordedOutcome,
-    /// The observed state of each input (for a command, of each output that it chose), then of each reference, at the
-    /// transaction's place in the order. That includes the effects of earlier members of its group, up to the member that
-    /// failed. `None` if nothing is claimed.
+    /// The observed state of each input (for a command, each selected output), then of each reference input, at the
+    /// transaction's log position. The states include the effects of earlier members of the same atomic group, up to
+    /// the member that failed. An element is `None` if no state is claimed.
     pub observations: Vec<Option<Fate>>,
-    /// The log root at the size in the transaction's signed head, if a batch ended there.
+    /// The Merkle root at the log size that the transaction's `seen_head` states, if a batch ended at that size.
     pub observed_root: Option<Hash>,
-    /// The number of transactions that its gateway had applied when it arrived.
+    /// The number of transactions that the gateway had applied when this transaction arrived.
     pub invoked: Sequence,
-    /// The number of transactions that its gateway had applied when it answered; `None` if unknown.
+    /// The number of transactions that the gateway had applied when it responded to the client; `None` if unknown.
     pub responded: Option<Sequence>,
 }
 
@@ -128,7 +128,7 @@ impl Entry {
         }
     }
 
-    /// The hash of that record as a leaf of the Merkle log.
+    /// Returns the Merkle leaf hash of this entry's outcome record.
     #[must_use]
     pub fn leaf(&self, log_time: LogTime) -> Hash {
         let mut bytes = Vec::with_capacity(RECORD_BYTES);
@@ -137,11 +137,11 @@ impl Entry {
     }
 }
 
-/// Room for the canonical bytes of nearly every record, and of a listed output.
+/// Buffer capacities that fit the canonical encoding of nearly every outcome record and touched output.
 const RECORD_BYTES: usize = 192;
 const TOUCHED_BYTES: usize = 256;
 
-/// A run of transactions of one batch, with all claims about it.
+/// Consecutive transactions of one batch, with all the ledger's claims about them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     /// The ledger that the evidence is from.
@@ -156,13 +156,14 @@ pub struct Chunk {
     pub before: Frontier,
     /// The right edge of the Merkle log before the chunk.
     pub log: merkle::MerkleFrontier,
-    /// The transactions in their order.
+    /// The chunk's transactions, in log order.
     pub entries: Vec<Entry>,
-    /// For each group that was barred because some members had been sequenced before: all its members.
+    /// The full member list of each atomic group that could not commit because some of its members had already been
+    /// sequenced.
     pub barred: Vec<Vec<TransactionId>>,
-    /// Every output that the transactions name, in the order of first mention.
+    /// Every output that the transactions refer to, sorted by first mention.
     pub touched: Vec<Touched>,
-    /// The change of the replicated configuration, if the batch is one.
+    /// The configuration change, if the batch is a configuration change rather than a bundle.
     pub change: Option<ConfigurationChange>,
     /// The frontier after the chunk.
     pub after: Frontier,
@@ -173,7 +174,8 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// The hash by which attestations name the evidence of a batch. `chunks` are all its chunks, in order.
+    /// Returns the hash that identifies a batch's evidence in attestations. `chunks` must be all chunks of the batch,
+    /// in order.
     #[must_use]
     pub fn digest<'a>(chunks: impl IntoIterator<Item = &'a Self>) -> Hash {
         let parts: Vec<Hash> = chunks.into_iter().map(Self::hash).collect();
@@ -188,7 +190,8 @@ impl Chunk {
         Hash::from_bytes(tagged_hash(b"seriatim chunk..", &[&bytes]))
     }
 
-    /// The units of the chunk: single transactions, and runs of transactions from one atomic group.
+    /// Splits the entries into atomic units, and returns their index ranges. A unit is a single transaction, or
+    /// consecutive members of one atomic group.
     #[must_use]
     pub fn units(&self) -> Vec<std::ops::Range<usize>> {
         let mut units: Vec<std::ops::Range<usize>> = Vec::with_capacity(self.entries.len());
@@ -211,15 +214,16 @@ impl Chunk {
 pub struct TouchedIndex<'a> {
     touched: &'a [Touched],
     by_origin: NameMap<Origin, usize>,
-    /// Further outputs that are claimed for an origin in the map. At most one of them can ever exist.
+    /// Additional outputs that claim an origin that is already in `by_origin`. At most one output per origin can really
+    /// exist.
     others: NameMap<(Origin, &'a Contract), usize>,
-    /// The position after the output that was found last. Outputs are listed in the order of first mention, so this is
-    /// usually the next one to be found.
+    /// The index after the most recently found output. Outputs are sorted by first mention, so the next lookup usually
+    /// hits this index.
     next: Cell<usize>,
 }
 
 impl<'a> TouchedIndex<'a> {
-    /// Indexes the list.
+    /// Builds an index of a chunk's touched outputs.
     ///
     /// # Errors
     /// If an output is listed twice: the position of the second entry.

@@ -20,15 +20,16 @@ pub enum Standing {
 pub struct Frontier {
     /// The last complete batch; 0 before the first.
     pub batch: u64,
-    /// Whether a part of the next batch comes before this frontier.
+    /// Whether this frontier is between two batches or in the middle of a batch.
     pub standing: Standing,
-    /// The place of the next transaction.
+    /// The log position of the next transaction.
     pub next: Sequence,
     /// Root of the Merkle log of all earlier outcomes.
     pub log_root: Hash,
-    /// Digest of the live outputs. An attacker can make digests collide: only the replay authenticates states.
+    /// The UTXO set digest. An attacker can make digests collide, so only the replay authenticates states.
     pub unspent: UnspentDigest,
-    /// The latest invocation so far, as a place in the order. A transaction that was answered before it must not come later.
+    /// The highest invocation stamp so far, as a log position. A transaction whose response preceded this stamp must
+    /// not appear later in the log.
     pub real_time: Sequence,
     /// Log time of the last chunk's batch.
     pub log_time: LogTime,

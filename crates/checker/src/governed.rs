@@ -1,6 +1,8 @@
-//! Who may change the configuration: anybody, until governors are appointed, and then only enough of them.
+//! Checks that configuration changes are authorised. Once governors are appointed, a change needs the signatures of a
+//! quorum of them.
 //!
-//! The replay keeps the settings that were signed last, and takes the next change only if it continues them.
+//! The replay stores the most recently signed settings, and accepts the next change only if it starts from those
+//! settings.
 
 use ledger::change::DecodedChange;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
@@ -10,10 +12,10 @@ use ledger::signature::SignatureClaim;
 
 use crate::evidence::Chunk;
 
-/// Checks the change of a chunk. `settings` are those that governors have signed last, if there are any.
+/// Checks a chunk's configuration change. `settings` are the settings that the governors signed most recently, if any.
 ///
 /// # Errors
-/// Why the change must not have taken effect, in words.
+/// Returns a message that explains why the change should not have taken effect.
 pub(crate) fn check_change(
     chunk: &Chunk,
     change: &ConfigurationChange,

@@ -1,12 +1,11 @@
-//! Hash maps keyed by identifiers and other names.
+//! Fast hash maps keyed by identifiers, such as those of outputs, parties and assets.
 //!
-//! Authors of transactions can search for names that share a bucket. So a map that lives long is seeded by its owner. The
-//! maps of a single chunk have a fixed seed: a chunk is bounded, and such a search delays its check by a few milliseconds
-//! at worst.
+//! Clients can search for identifiers that collide in one bucket, so the owner of a long-lived map seeds it. Per-chunk
+//! maps use a fixed seed: a chunk's size is bounded, so collisions delay its check by a few milliseconds at worst.
 
 use std::collections::HashMap;
 
 pub(crate) use foldhash::fast::FixedState as NameHashing;
 
-/// A hash map keyed by names.
+/// A hash map with a fast, seedable hasher, for keys that are identifiers.
 pub(crate) type NameMap<K, V> = HashMap<K, V, NameHashing>;

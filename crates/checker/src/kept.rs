@@ -1,10 +1,12 @@
-//! How far back the ledger remembers its history. It answers as if nothing older had ever existed.
+//! Tracks how much history the ledger retains. The ledger behaves as if pruned history had never existed.
 //!
-//! The order alone decides where history begins, once per batch, from the time for which history is to be kept. It
-//! begins at one of a few marks between batches, and only at one before which every transaction has expired. So nothing
-//! that was forgotten can be ordered again. From protocol 6 on, history does not age by a leap of log time.
+//! The start of the retained history is derived once per batch, from the log and the retention period alone. It is
+//! always one of a few marked batch boundaries, and only a boundary before which every transaction has expired. A
+//! pruned transaction therefore cannot be sequenced again. From protocol 6, a leap in log time does not age the
+//! history.
 //!
-//! From protocol 7 on, notes and settled terms stay when history goes: for ever, or until they are older than a period of their own.
+//! From protocol 7, notes and settled terms outlast pruned history. They are retained indefinitely, or for their own
+//! retention period.
 
 use std::io::{self, Read, Write};
 
@@ -16,44 +18,46 @@ use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
 
-/// Marks divide the time for which history is kept into this many steps.
+/// The number of intervals into which candidate pruning boundaries divide the retention period.
 const STEPS: u64 = 32;
-/// The largest number of marks.
+/// The maximum number of candidate pruning boundaries that are tracked.
 const MARKS_MAX: usize = 256;
-/// Log time has leapt between two marks that are further apart than two steps and than an hour.
+/// A gap between two pruning boundaries counts as a leap in log time if it exceeds both one hour and two retention
+/// steps.
 const HOUR_MS: u64 = 3_600_000;
 
-/// A place between two batches.
+/// The boundary between two consecutive batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct BatchBoundary {
     next_batch: u64,
     next: Sequence,
-    /// The log time of the batch after it.
+    /// The log time of the first batch after the boundary.
     log_time: LogTime,
-    /// The log time by which everything before it has expired.
+    /// The log time by which every transaction before the boundary has expired.
     expired_by: LogTime,
 }
 
-/// The history from which the ledger answers.
+/// The extent of the history that the ledger retains, as derived by a replay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplayedHistory {
     history: Window,
     references: Option<References>,
-    /// The settings that governors have signed last. They travel here because a snapshot has no other room.
+    /// The settings that the governors signed most recently. They are stored here because the snapshot format has no
+    /// other field for them.
     governed: Option<GovernedSettings>,
 }
 
-/// A part of the order that reaches back for a period.
+/// The suffix of the log that is retained under one retention period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct Window {
     keep_ms: Option<u64>,
     beginning: Option<BatchBoundary>,
-    /// The places where it can begin later, oldest first.
+    /// The batch boundaries to which the start of the window can later advance, oldest first.
     marks: Vec<BatchBoundary>,
     expired_by: LogTime,
 }
 
-/// How far back notes and settled terms count, from protocol 7 on.
+/// The retention state of notes and settled terms, used from protocol 7.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct References {
     first: Sequence,
@@ -61,38 +65,40 @@ struct References {
 }
 
 impl ReplayedHistory {
-    /// The first place in the order that is remembered.
+    /// Returns the first retained log position.
     #[must_use]
     pub fn first(&self) -> Sequence {
         self.history.first()
     }
 
-    /// The first place in the order whose notes and settled terms are remembered. Never after [`Self::first`].
+    /// Returns the first log position whose notes and settled terms are retained. It is never after [`Self::first`].
     #[must_use]
     pub fn first_reference(&self) -> Sequence {
         self.references.as_ref().map_or(self.first(), |references| references.first)
     }
 
-    /// The first batch that is remembered.
+    /// Returns the first retained batch.
     #[must_use]
     pub fn first_batch(&self) -> u64 {
         self.history.beginning.map_or(1, |mark| mark.next_batch)
     }
 
-    /// Whether a transaction with this `valid_until` may have been ordered and forgotten. If so, it must not be ordered.
+    /// Returns whether a transaction with this `valid_until` may already have been sequenced and pruned. If so, the
+    /// transaction must not be sequenced.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
         self.history.beginning.is_some_and(|mark| valid_until <= mark.expired_by)
     }
 
-    /// The limits for ordering transactions: none may be valid for longer than history is kept.
+    /// Returns the limits for sequencing transactions. No transaction may be valid for longer than the history
+    /// retention period.
     #[must_use]
     pub fn limits(&self) -> Limits {
         let validity_ms_max = Limits::V1.validity_ms_max.min(self.history.keep_ms.unwrap_or(u64::MAX));
         Limits { validity_ms_max, ..Limits::V1 }
     }
 
-    /// The settings that governors have signed last; `None` while there are none.
+    /// Returns the settings that the governors signed most recently, or `None` if the ledger has no governors.
     #[must_use]
     pub const fn governed(&self) -> Option<&GovernedSettings> {
         self.governed.as_ref()
@@ -103,8 +109,8 @@ impl ReplayedHistory {
         self.history.keep_ms
     }
 
-    /// Advances past a batch: its number, its first place and its log time; the log time by which all its transactions have
-    /// expired; and its change of the configuration.
+    /// Advances past a batch. `batch` holds the batch's number, first log position and log time. `expired_by` is the
+    /// log time by which all of its transactions have expired.
     pub(crate) fn pass(
         &mut self,
         protocol: Protocol,
@@ -136,7 +142,7 @@ impl ReplayedHistory {
         }
     }
 
-    /// With protocol 7, the references that history has begin to outlast it.
+    /// Starts retaining references separately from history, once the protocol is 7 or later.
     fn remember_under(&mut self, protocol: Protocol) {
         if protocol >= Protocol::REFERENCES && self.references.is_none() {
             self.references = Some(References { first: self.first(), period: Window::default() });
@@ -144,8 +150,9 @@ impl ReplayedHistory {
     }
 }
 
-// Before protocol 7 the encoding is that of the history alone, which begins with 0 or 1. From then on it begins with 7, so that
-// programs which would forget references cannot read it. Under governors it begins with 8.
+// Before protocol 7, only the history window is encoded, so the first byte is 0 or 1. From protocol 7, the first byte
+// is 7, so that older binaries, which would prune references, cannot decode the value. With governors, the first byte
+// is 8.
 impl BorshSerialize for ReplayedHistory {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match (&self.references, &self.governed) {
@@ -201,7 +208,8 @@ impl Window {
         self.beginning = self.marks.drain(..past).next_back().or(self.beginning);
     }
 
-    /// The ages of the marks in milliseconds, newest first. The newest leap takes no time, and each earlier one a step.
+    /// Returns the ages of the candidate boundaries in milliseconds, newest first. The latest leap in log time counts
+    /// as zero, and each earlier leap as one step.
     fn ages(&self, now: LogTime, step: u64) -> Vec<u64> {
         let mut ages: Vec<u64> = Vec::new();
         let (mut later, mut leap_takes) = (now, 0);

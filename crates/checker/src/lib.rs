@@ -5,9 +5,9 @@
 //!                                                            └────► prover (the same claims, judged by Z3)
 //! verdict and statistics ─► Attestation (signed, chained) ─► verified with the chunks alone, without Z3
 //! ```
-//! Flows in: evidence ([`Chunk`]): transactions in their order, claimed outcomes, observations, stamps, the claimed
-//! states of the outputs and policies that they touch, and the frontiers before and after. Flows out: a [`Verdict`], and
-//! attestations that anyone can verify in linear time.
+//! The input is evidence ([`Chunk`]): transactions in log order, claimed outcomes, observations, stamps, the claimed
+//! states of the outputs and policies that they touch, and the frontiers before and after. The output is a [`Verdict`],
+//! and attestations that anyone can verify in linear time.
 //!
 //! Invariants:
 //! 1. Only the ledger's data types, encodings, hashes, Merkle log and signatures are used, never its own checks and

@@ -1,4 +1,4 @@
-//! A second implementation of the order-free rule of notes.
+//! The checker's independent implementation of the stateless validation of notes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ledger::{AssetType, Body, Command, Contract, Intent, Movements, NoteId, Part
 
 use crate::counts::to_u16;
 
-/// The indexes of a transaction's notes, by their identifiers. Of notes with one identifier, the last.
+/// Maps each note id in a transaction to the note's index. If several notes share an id, the last index wins.
 #[must_use]
 pub fn by_id(body: &Body) -> BTreeMap<NoteId, u16> {
     body.notes.iter().enumerate().map(|(position, note)| (note.id(), to_u16(position))).collect()

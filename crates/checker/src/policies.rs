@@ -1,7 +1,8 @@
 //! Signing policies in a replay: the table of all policies, and the evidence of those that a chunk reads.
 //!
 //! Heads do not commit to policies, so a checkpoint's table is verified only through the evidence of later batches. The
-//! evidence therefore lists absent policies, too. Policies never depend on UTXO outcomes, so they have a pass of their own.
+//! evidence therefore also lists absent policies. Policies never depend on UTXO outcomes, so they are checked in a
+//! separate phase.
 
 mod authority;
 
@@ -18,7 +19,7 @@ use crate::verdict::{Counterexample, Finding, Invariant};
 
 pub(crate) use authority::is_valid;
 
-/// The most that the time between two batches adds to the recovery clock, in milliseconds.
+/// The maximum amount by which the recovery clock advances between two batches, in milliseconds.
 const CLOCK_STEP_MS_MAX: u64 = 3_600_000;
 
 /// All signing policies of a ledger, and its recovery clock. A party that is not in the table has no policy.
@@ -66,7 +67,7 @@ impl ReplayedPolicies {
         }
     }
 
-    /// Advances past a chunk.
+    /// Applies a chunk's policy changes and advances the recovery clock.
     pub(crate) fn apply(&mut self, chunk: &Chunk) {
         let Some(evidence) = &chunk.policies else { return };
         self.clock_ms = BatchTime::of(chunk, evidence.clock_before_ms).clock_ms;
@@ -76,7 +77,7 @@ impl ReplayedPolicies {
     }
 }
 
-/// The two clocks at which a chunk's transactions execute.
+/// The log time and the recovery clock at which a chunk's transactions execute.
 #[derive(Clone, Copy)]
 struct BatchTime {
     log_time: LogTime,

@@ -1,4 +1,4 @@
-//! The work on a transaction that needs no state, and so can be done on any thread before its turn.
+//! Stateless work on a transaction, which any thread can do before the replay reaches the transaction.
 
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Intent, Limits, OutputId};
@@ -6,12 +6,12 @@ use ledger::{Intent, Limits, OutputId};
 use crate::commands;
 use crate::rules::{self, RuleContext};
 
-/// What follows from a transaction alone. A replay computes whatever is missing here.
+/// Results that can be computed from a transaction without any ledger state. The replay computes any that are missing.
 #[derive(Debug, Clone)]
 pub(crate) struct Precomputed {
-    /// The identifiers of the outputs that it lists.
+    /// The ids of the outputs that the transaction creates explicitly.
     pub(crate) created: Vec<OutputId>,
-    /// Whether it is known to keep all rules other than those of [`rules::judge_context`].
+    /// Whether the transaction is known to pass all stateless rules except those in [`rules::validate_context`].
     pub(crate) keeps_rules: bool,
 }
 

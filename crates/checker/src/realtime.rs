@@ -1,30 +1,32 @@
-//! Checks that an order respects real time, in one pass and without clocks.
+//! Checks that log order respects real time, in a single scan and without clocks.
 //!
-//! Stamps are numbers of transactions that a gateway had applied: when a transaction was invoked, and when it was answered.
-//! If one transaction was answered before another was invoked, it has to come first in the order.
+//! A stamp is the number of transactions that a gateway had applied, taken when a transaction is invoked and when its
+//! response is sent. If one transaction's response precedes another's invocation, the first transaction must come
+//! earlier in the log.
 
 use ledger::{Sequence, TransactionId};
 
 use crate::verdict::{Counterexample, Invariant};
 
-/// A transaction's place and stamps.
+/// A transaction's log position, with its invocation and response stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamped {
     /// The transaction that these stamps belong to.
     pub id: TransactionId,
-    /// Its place in the order.
+    /// The transaction's log position.
     pub sequence: Sequence,
-    /// The stamp of its invocation.
+    /// The number of transactions that the gateway had applied when this transaction arrived.
     pub invoked: Sequence,
-    /// The stamp of its answer, if known.
+    /// The number of transactions that the gateway had applied when it responded, if known.
     pub responded: Option<Sequence>,
 }
 
-/// Checks transactions in their order. `before` is the latest earlier invocation. Returns the latest one so far.
+/// Checks the stamps of transactions in log order. `before` is the highest invocation stamp of all earlier
+/// transactions. Returns the new highest invocation stamp.
 ///
 /// # Errors
-/// The first transaction that was sequenced before it was invoked, answered before it was sequenced, or answered
-/// before one that comes earlier in the order was invoked.
+/// Reports the first transaction that was sequenced before its invocation, or whose response preceded either its own
+/// sequencing or the invocation of a transaction that is earlier in the log.
 pub fn scan(before: Sequence, transactions: impl Iterator<Item = Stamped>) -> Result<Sequence, Box<Counterexample>> {
     let mut latest = before;
     let mut latest_by: Option<Stamped> = None;

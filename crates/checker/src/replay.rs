@@ -1,9 +1,10 @@
-//! The replay: executes chunk after chunk by the serial rule, and accepts only chunks of which every claim is right.
+//! The replay, which re-executes chunks serially and accepts a chunk only if all of its claims are correct.
 //!
-//! It makes one pass over the transactions, with a map of the outputs that the chunk names. For each transaction in order,
-//! the serial rule checks log time against its validity, the head that it signed, the expiries of allocations, its inputs
-//! in their order, its references, and then whether its terms have settled. The first check that fails is the reason for
-//! the rejection. A group takes effect as a whole or not at all: the first member that fails undoes those before it.
+//! The replay scans the transactions once, with a map of the outputs that the chunk touches. For each transaction it
+//! checks, in this sequence: the validity period against log time, the head that the transaction signed, the expiry of
+//! allocations, the inputs, the reference inputs, and whether the terms have already settled. The first failing check
+//! is the reason for the rejection. An atomic group takes effect entirely or not at all: the first member that fails
+//! rolls back the earlier members.
 
 mod pass;
 
@@ -36,11 +37,12 @@ use pass::Pass;
 pub struct Accepted {
     /// The frontier after the chunk.
     pub after: Frontier,
-    /// True if the claimed states were hypotheses: the chunk is right only if it began in the state that it claims.
+    /// Whether the chunk's initial state was assumed rather than verified. If so, the chunk is correct only if it
+    /// really began in that state.
     pub conditional: bool,
 }
 
-/// A ledger, as far as it was replayed.
+/// A serial re-execution of a ledger, with the state that it has reached.
 #[derive(Debug, Clone)]
 pub struct Replay {
     cluster: ClusterId,
@@ -52,12 +54,12 @@ pub struct Replay {
     batch: OpenBatch,
 }
 
-/// Data about the current batch.
+/// Bookkeeping for the batch that is being replayed.
 #[derive(Debug, Clone, Copy)]
 struct OpenBatch {
-    /// Its first place in the order.
+    /// The batch's first log position.
     begins: Sequence,
-    /// The log time by which all its transactions so far have expired.
+    /// The log time by which all of the batch's transactions so far have expired.
     expired_by: LogTime,
 }
 
@@ -68,9 +70,9 @@ impl OpenBatch {
 }
 
 impl Replay {
-    /// Starts with the empty ledger. Without an archive, memory grows with the kept history: about 110 bytes for each
-    /// transaction, 60 for terms that it settles and 40 for each output. A live position takes 32 more, and a live
-    /// allocation 80. Authors of transactions should not know the seed.
+    /// Starts a replay from the empty ledger. Without an archive, memory grows with the retained history: about 110
+    /// bytes per transaction, 60 per settled set of terms and 40 per output. An unspent position takes 32 more bytes,
+    /// and an unspent allocation 80. `seed` seeds the hash maps, and should be unknown to clients.
     #[must_use]
     pub fn genesis(cluster: ClusterId, group: u16, seed: u64) -> Self {
         let frontier = Frontier::genesis();
@@ -102,7 +104,8 @@ impl Replay {
         Ok(Self { cluster, group, frontier, log, state, kept, batch })
     }
 
-    /// Takes the state that a chunk claims to begin with as given. What is then accepted holds only under that hypothesis.
+    /// Starts a replay from the initial state that a chunk claims, without verifying that state. Any result is
+    /// conditional on the claim being true.
     #[must_use]
     pub fn claimed(chunk: &Chunk) -> Self {
         Self {
@@ -116,8 +119,9 @@ impl Replay {
         }
     }
 
-    /// Bounds the replay's memory by its live outputs and about `recent_rows` more rows: the rest moves to this empty archive.
-    /// Clones share the archive, so only one of them may be used once any has advanced.
+    /// Attaches an empty archive, which limits the replay's memory to the unspent outputs plus about `recent_rows`
+    /// rows. Older rows move to the archive. Clones share the archive, so once one clone has advanced, the others must
+    /// not be used.
     #[must_use]
     pub fn with_archive(self, archive: Arc<dyn Archive>, recent_rows: usize) -> Self {
         self.linked(archive, recent_rows, false)
@@ -129,25 +133,27 @@ impl Replay {
         self
     }
 
-    /// The archive, if it holds a part of the past.
+    /// Returns the archive, if any history has been moved to it.
     #[must_use]
     pub fn archive(&self) -> Option<&dyn Archive> {
         self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| &*link.archive)
     }
 
-    /// The same archive, for other threads to [prefetch](Archive::prefetch) from.
+    /// Returns a shared handle to the archive, if it holds any history, so that other threads can
+    /// [prefetch](Archive::prefetch) from it.
     #[must_use]
     pub fn shared_archive(&self) -> Option<Arc<dyn Archive>> {
         self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| Arc::clone(&link.archive))
     }
 
-    /// A number that grows whenever facts move to the archive.
+    /// Returns a counter that increases whenever facts move to the archive.
     #[must_use]
     pub fn archive_moves(&self) -> u64 {
         self.state.archive.as_ref().map_or(0, |link| link.moves)
     }
 
-    /// How the archive failed, if it did. The replay then accepts nothing more, which says nothing about the ledger.
+    /// Returns the archive's error message, if the archive has failed. The replay then accepts no more chunks, which
+    /// does not imply that the ledger is wrong.
     #[must_use]
     pub fn archive_fault(&self) -> Option<&str> {
         self.state.archive.as_ref()?.fault.get().map(String::as_str)
@@ -163,7 +169,7 @@ impl Replay {
         &self.frontier
     }
 
-    /// The right edge of the log at that frontier.
+    /// Returns the right edge of the Merkle log at the replay's frontier.
     #[must_use]
     pub const fn log(&self) -> &merkle::MerkleFrontier {
         &self.log
@@ -175,8 +181,8 @@ impl Replay {
         (self.cluster, self.group)
     }
 
-    /// A snapshot from which to continue later ([`Self::from_snapshot`]). `None` inside a batch, or if a part of the
-    /// past is archived: [`crate::copy::write`] covers that.
+    /// Returns a snapshot from which [`Self::from_snapshot`] can resume. Returns `None` in the middle of a batch, or if
+    /// part of the history is archived, in which case use [`crate::copy::write`].
     #[must_use]
     pub fn snapshot(&self) -> Option<Snapshot> {
         if self.archive().is_some() { None } else { self.snapshot_of_memory() }
@@ -187,13 +193,13 @@ impl Replay {
         between.then(|| self.state.snapshot(self.frontier, self.log.clone(), self.kept.clone()))
     }
 
-    /// The first batch that the ledger remembers at this frontier.
+    /// Returns the first batch that the ledger retains at this frontier.
     #[must_use]
     pub fn first_kept_batch(&self) -> u64 {
         self.kept.first_batch()
     }
 
-    /// Whether the ledger keeps its history only for a limited time at this frontier.
+    /// Returns whether the ledger is configured to prune history at this frontier.
     #[must_use]
     pub fn forgets(&self) -> bool {
         self.keep_history_ms().is_some()
@@ -205,7 +211,7 @@ impl Replay {
         self.kept.keep_history_ms()
     }
 
-    /// The settings that the ledger's governors have signed last; `None` while it has none.
+    /// Returns the settings that the governors signed most recently, or `None` if the ledger has no governors.
     #[must_use]
     pub const fn governed_settings(&self) -> Option<&GovernedSettings> {
         self.kept.governed()
@@ -217,12 +223,12 @@ impl Replay {
         self.state.policies()
     }
 
-    /// The contracts of all live outputs. None of them is ever archived.
+    /// Returns the contracts of all unspent outputs. Unspent outputs are never archived.
     pub fn live_contracts(&self) -> impl Iterator<Item = ledger::Contract> {
         self.state.live_contracts()
     }
 
-    /// The numbers of live outputs and of transactions in memory.
+    /// Returns the number of unspent outputs and the number of transactions in memory.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         self.state.counts()
@@ -232,10 +238,10 @@ impl Replay {
         &self.state
     }
 
-    /// Judges a chunk, and advances past it if every claim is right and every signature valid.
+    /// Checks a chunk, and advances past it if every claim is correct and every signature is valid.
     ///
     /// # Errors
-    /// The first claim that is wrong or cannot be decided. The replay has not changed then.
+    /// Returns the first claim that is wrong or cannot be decided. The replay is left unchanged.
     pub fn accept(&mut self, chunk: &Chunk) -> Result<Accepted, Finding> {
         self.accept_with(chunk, None).or_else(|finding| self.check_archive().and(Err(finding)))
     }
@@ -243,7 +249,7 @@ impl Replay {
     /// Like [`Self::accept`] for a chunk that this process collected, without computing its hashes again.
     ///
     /// # Errors
-    /// As for [`Self::accept`].
+    /// Fails for the same reasons as [`Self::accept`].
     pub fn accept_collected(&mut self, collected: &Collected) -> Result<Accepted, Finding> {
         self.accept_with(collected.chunk(), Some(collected)).or_else(|finding| self.check_archive().and(Err(finding)))
     }
@@ -268,7 +274,7 @@ impl Replay {
             log
         });
         let after = self.frontier_after(chunk, &log, Frontier { unspent, real_time, ..self.frontier })?;
-        // last, because it costs more than all the rest
+        // Signatures are verified last, because they cost more than all other checks together.
         if !collected.is_some_and(|collected| collected.is_signed) {
             let transactions = chunk.entries.iter().map(|entry| (entry.sequence, &entry.received));
             signatures::check(transactions).map_err(Finding::Refuted)?;
@@ -350,7 +356,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks that places are assigned without gaps, and to each transaction once. Returns them.
+    /// Checks that log positions have no gaps and that no transaction is sequenced twice. Returns each transaction's
+    /// log position.
     fn check_order(&self, chunk: &Chunk) -> Result<NameMap<TransactionId, Sequence>, Finding> {
         let mut expected = self.frontier.next;
         let mut seen: NameMap<TransactionId, Sequence> =
@@ -427,7 +434,7 @@ impl Replay {
                     return Err(wrong(Invariant::Completeness, message).into());
                 }
                 (History::Claimed, _) => continue,
-                // a transaction that gets its place in this chunk has created nothing before
+                // A transaction that is sequenced in this chunk cannot have created outputs before the chunk.
                 (_, OutputKnowledge::Unknown | OutputKnowledge::Fate(Fate::Absent))
                     if placed.contains_key(&output.origin.transaction) =>
                 {
@@ -501,7 +508,8 @@ impl Replay {
         }
     }
 
-    /// Only a change of the configuration starts an epoch, and it is a batch without transactions.
+    /// Returns the epoch after a batch. Only a configuration change, which is a batch without transactions, starts a
+    /// new epoch.
     fn epoch_after(&self, chunk: &Chunk, head: &Head) -> Result<u64, Finding> {
         let here = self.frontier.epoch;
         let wrong = |message: String| Err(Counterexample::new(Invariant::Commitment, message).into());
@@ -531,7 +539,7 @@ impl Replay {
     }
 
     fn check_authority(&self, chunk: &Chunk, change: &ConfigurationChange) -> Result<(), Finding> {
-        // who governs follows from the past alone
+        // The governors are known only from earlier history, which a replay from a claimed state does not have.
         if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == History::Claimed {
             return Ok(());
         }
@@ -556,7 +564,7 @@ fn stamped(entry: &Entry) -> Stamped {
     Stamped { id: entry.id(), sequence: *sequence, invoked: *invoked, responded: *responded }
 }
 
-/// Adds the transactions of the chunk that name the output.
+/// Adds to the counterexample every transaction of the chunk that touches `output`.
 fn with_involved_transactions(
     counterexample: Counterexample,
     chunk: &Chunk,

@@ -1,7 +1,7 @@
-//! A second implementation of the order-free rules, which no transaction in the order may break.
+//! The checker's independent implementation of stateless validation, which every transaction in the log must satisfy.
 //!
-//! It follows the catalogue of reasons and not the ledger's own checks. A transaction that breaks any rule has no place
-//! in the order, so it does not matter here which of several broken rules is reported.
+//! The rules are written from the catalogue of rejection reasons, not from the ledger's own checks. A transaction that
+//! breaks any rule must not be in the log, so it does not matter which of several broken rules is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::{commands, notes, policies, signatures};
 /// The data that the rules need besides the transaction.
 #[derive(Debug, Clone, Copy)]
 pub struct RuleContext<'a> {
-    /// The ledger that transactions have to name.
+    /// The cluster id that every transaction must carry.
     pub cluster: ClusterId,
     /// The ledger's Raft group.
     pub group: u16,
@@ -29,14 +29,14 @@ pub struct RuleContext<'a> {
     pub log_time: LogTime,
 }
 
-/// Up to this many names, comparing all pairs is cheaper than building a set.
+/// Up to this many inputs and references, finding duplicates by comparing all pairs is cheaper than building a set.
 const PAIRWISE_MAX: usize = 8;
 
-/// The result of a rule: an error says why the transaction cannot be in the order.
+/// The result of checking a rule. The error says why the transaction must not be in the log.
 type Judgement = Result<(), Rejection>;
 
-/// Judges whether a transaction may be in the order. Checks how long it is valid, and every order-free rule except
-/// signatures and the completeness of its group.
+/// Checks whether a transaction may be in the log. Covers its validity period and every stateless rule, except
+/// signatures and the completeness of its atomic group.
 ///
 /// # Errors
 /// A rule that the transaction breaks.
@@ -51,7 +51,8 @@ pub fn judge(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judge
     }
 }
 
-/// Like [`judge`], but without conservation and the constraint on negative positions, which the prover decides itself.
+/// Validates a transaction like [`validate`], but skips conservation and the constraint on negative positions, which
+/// the prover checks itself.
 ///
 /// # Errors
 /// A rule that the transaction breaks.
@@ -72,7 +73,7 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
     }
     check_count(Counted::Signers, received.signature_count(), SIGNATURES_MAX)?;
     if let Some(signed) = received.policy_change() {
-        // a change decodes only with an empty body
+        // A policy change decodes only with an empty body, so no other rule applies.
         let is_valid = signed.change.action.policy().is_none_or(policies::is_valid);
         return if is_valid { Ok(()) } else { Err(Rejection::Malformed {}) };
     }
@@ -83,7 +84,7 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
     }
 }
 
-/// The rules that depend on the ledger, its settings or its time.
+/// Checks the rules that depend on the ledger's identity, settings or log time.
 pub(crate) fn judge_context(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judgement {
     let (body, limits) = (&received.transaction().body, context.limits);
     if body.cluster != context.cluster {
@@ -133,7 +134,7 @@ fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], lim
     judge_supply(movements, &signs)?;
     revealed.check_all_used(movements)?;
     if terms.is_empty() && notes.is_empty() && inputs.iter().all(|input| matches!(input.unlock, Unlock::Owner)) {
-        // no settled leg, returned allocation or reference owes anything to anybody
+        // Without terms, notes or consumed allocations, no amounts are due.
         return Ok(());
     }
     revealed.check_legs_funded(movements, &signs)?;
@@ -296,8 +297,8 @@ impl<'a> TermsById<'a> {
     }
 }
 
-/// Checks that parties that did not sign get, in positions, all that settled legs, returned allocations and payments with a
-/// reference owe them.
+/// Checks that every party that did not sign receives, as positions, the full amount that it is owed from settled legs,
+/// refunded allocations and payments with a reference.
 fn check_amounts_due(
     movements: &Movements,
     notes: &[Note],
@@ -342,7 +343,7 @@ fn totals(flows: impl Iterator<Item = (Party, AssetType, Quantity)>) -> BTreeMap
 /// Checks for each asset that inputs and supply changes equal the outputs.
 ///
 /// # Errors
-/// If they differ, or a sum does not fit in 128 bits.
+/// The two sides differ for an asset, or a sum does not fit in 128 bits.
 pub fn conserves(movements: &Movements) -> Judgement {
     // few transactions move more than two assets, so searching a list is faster than a map
     let mut flows: Vec<(AssetType, Quantity, Quantity)> = Vec::with_capacity(2);

@@ -1,12 +1,12 @@
-//! A list that grows in pieces. Nothing moves when it grows, so the cost depends only on what is added.
+//! A list that grows in fixed-size segments. Existing elements never move, so growth never copies them.
 
-/// Elements per piece.
+/// The number of elements in each segment.
 const PIECE: usize = 4_096;
 
-/// A growing list.
+/// An append-only list, stored in fixed-size segments.
 #[derive(Debug, Clone)]
 pub(crate) struct Segments<T> {
-    /// All pieces but the last are full.
+    /// Every segment except the last is full.
     pieces: Vec<Vec<T>>,
 }
 

@@ -1,7 +1,8 @@
 //! The signatures of transactions, verified by the ledger's rules: Ed25519 in batches (ZIP-215), and P-256 one by one.
 //!
-//! They depend on no state, so those of many batches can be verified together before any is replayed ([`screen`]). Heads do
-//! not cover them: a false one in a single node's record shows that this node or the ledger is wrong, but not which.
+//! Signatures depend on no state, so those of many batches can be verified together before any batch is replayed
+//! ([`precheck`]). Heads do not cover signatures. An invalid signature in one node's record therefore shows that either
+//! that node or the ledger is faulty, but not which.
 
 use ledger::batch::BatchRecord;
 use ledger::policy::{Authorization, KeyClaim, authorization_message};
@@ -17,11 +18,11 @@ use crate::precomputed::Precomputed;
 use crate::replay::Replay;
 use crate::verdict::{Counterexample, Finding, Invariant};
 
-/// Most signatures in one equation. A larger one saves next to nothing, and takes more memory.
+/// The maximum number of signatures in one batch verification. Larger batches save almost no time and use more memory.
 const CLAIMS_MAX: usize = 4_096;
 
-/// A testimony whose signatures were judged, so that a replay does not verify them again. Nothing that depends on
-/// state was judged.
+/// A batch's claims together with the result of verifying their signatures, so that a replay need not verify them
+/// again. No stateful check has been run.
 #[derive(Debug, Clone)]
 pub struct Screened {
     testimony: Testimony,
@@ -29,7 +30,7 @@ pub struct Screened {
     verified: Result<u64, Box<Counterexample>>,
 }
 
-/// Reads records, and verifies the signatures of all their transactions together, also of the rejected ones.
+/// Decodes batch records, and batch-verifies the signatures of all their transactions, including rejected transactions.
 pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Result<Screened, TestimonyFault>> {
     let testimonies: Vec<_> = records.into_iter().map(Testimony::of_record).collect();
     let all_are_valid = hold(testimonies.iter().flatten().flat_map(placed).map(|(_, received)| received));
@@ -43,8 +44,8 @@ pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Res
 }
 
 impl Screened {
-    /// Takes the signatures as valid without verifying them. Only for a batch of which the caller says nothing, because it
-    /// was judged before and is replayed for its state alone.
+    /// Assumes that the signatures are valid without verifying them. Use it only for a batch that was checked earlier
+    /// and is replayed just to rebuild state, without a new verdict.
     #[must_use]
     pub const fn judged_before(testimony: Testimony) -> Self {
         Self { testimony, precomputed: Vec::new(), verified: Ok(0) }
@@ -53,7 +54,7 @@ impl Screened {
     /// The number of signatures that were verified.
     ///
     /// # Errors
-    /// The first transaction with a false signature.
+    /// Reports the first transaction with an invalid signature.
     pub fn verified(&self) -> Result<u64, &Counterexample> {
         self.verified.as_ref().copied().map_err(|found| &**found)
     }
@@ -87,13 +88,14 @@ impl Screened {
         keys
     }
 
-    /// The batch's chunks, as [`collect::collected`] makes them.
+    /// Builds the batch's evidence chunks, as [`collect::collect_chunks`] does.
     #[must_use]
     pub fn collected(self, replay: &Replay) -> Vec<Collected> {
         self.collected_of(replay, collect::CHUNK_TRANSACTIONS_MAX)
     }
 
-    /// The batch as a single chunk, which a replay accepts as a whole or not at all. Attestations do not name such chunks.
+    /// Builds a single chunk for the whole batch, so that a replay accepts all of the batch or none. Attestations do
+    /// not refer to such chunks.
     #[must_use]
     pub fn whole(self, replay: &Replay) -> Vec<Collected> {
         self.collected_of(replay, usize::MAX)

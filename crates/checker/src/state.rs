@@ -1,4 +1,5 @@
-//! The state that a replay carries from chunk to chunk: live outputs, spent ones with their consumers, and places.
+//! The state that a replay carries from chunk to chunk: unspent outputs, spent outputs with their consumers, and the
+//! log positions of transactions.
 //!
 //! Outputs are found by creator and index, and their contents are compared, so that looking up an input costs no hash.
 
@@ -24,37 +25,39 @@ use crate::segments::Segments;
 
 pub use snapshot::{Snapshot, SnapshotFault};
 
-/// How much of the past a state knows.
+/// How much of the ledger's history a replay has available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum History {
-    /// All of it. Anything unknown never existed.
+    /// The complete history is available, so an output or transaction that is not found never existed.
     Whole,
-    /// Everything since a snapshot. Anything unknown may have existed before.
+    /// Only the history since a snapshot is available, so an output or transaction that is not found may predate the
+    /// snapshot.
     SinceSnapshot,
-    /// Nothing. Claimed states are taken as hypotheses, and findings hold only under them.
+    /// No history is available. The states that the evidence claims are assumed, and results are conditional on them.
     Claimed,
 }
 
-/// A transaction that has a place in the order, or that consumed an output.
+/// The replay's record of a transaction that was sequenced or that consumed an output.
 #[derive(Debug, Clone, Copy)]
 struct TransactionRow {
-    /// Its index in the list of names.
+    /// The transaction's index in `transaction_ids`.
     row: u32,
-    /// `None` for a consumer from before the snapshot whose place is unknown.
+    /// The transaction's log position. `None` for a consumer that predates the snapshot and whose position is unknown.
     sequence: Option<Sequence>,
-    /// The index of its first output, and the number of its outputs. A rejected transaction has none.
+    /// The index of the transaction's first output in the output list. A rejected transaction has no outputs.
     first_output: usize,
     outputs: usize,
 }
 
 impl TransactionRow {
-    /// The indexes of its outputs.
+    /// Returns the index range of the transaction's outputs in the output list.
     const fn places(&self) -> std::ops::Range<usize> {
         self.first_output..self.first_output.saturating_add(self.outputs)
     }
 }
 
-/// An output. Its creator and index determine its place in the list.
+/// The replay's record of an output. Its index in the output list follows from the creating transaction and the
+/// output's number.
 #[derive(Debug, Clone, Copy)]
 struct OutputRow {
     id: OutputId,
@@ -63,40 +66,41 @@ struct OutputRow {
 
 #[derive(Debug, Clone, Copy)]
 enum RowFate {
-    /// Not created, at least so far.
+    /// The output has not been created.
     Void,
-    /// From before the snapshot, and nothing else is known.
+    /// The output predates the snapshot, and its state is unknown.
     Unknown,
-    /// Live, with the place of its contract.
+    /// The output is unspent, and its contract is stored in this slot.
     Live(ContractSlot),
-    /// Consumed by the transaction in that row.
+    /// The output was consumed by the transaction with this row index.
     Spent(u32),
 }
 
-/// The state's knowledge of an output.
+/// The status of a touched output according to the replay's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutputKnowledge {
-    /// The replay knows whether it is live, spent or absent.
+    /// The output is known to be unspent, spent or absent.
     Fate(Fate),
-    /// It is listed with a wrong identifier.
+    /// The evidence lists the output with the wrong id.
     Misnamed,
-    /// It may have existed before the snapshot.
+    /// The output may have existed before the snapshot.
     Unknown,
 }
 
-/// The result of looking up a listed output.
+/// The result of looking up one of a chunk's touched outputs in the replay's state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Located {
     creator: Option<TransactionRow>,
     place: Option<usize>,
     row: Option<OutputRow>,
-    /// Whether there is a live output that looks like the listed one.
+    /// Whether an unspent output exists whose contract matches in every field except the parties and the asset, which
+    /// are compared later.
     resembles: bool,
 }
 
-/// The carried state. Transactions are found by identifier. Their outputs are in one growing list, and the contracts of
-/// live outputs are stored separately. An output is found by its creator and index, so that creating one costs no look-up
-/// and naming one costs no hash.
+/// The ledger state that a replay maintains. Transactions are indexed by id. Their outputs are in one append-only list,
+/// and the contracts of unspent outputs are stored separately. An output is addressed by its creator and index, so
+/// creating an output needs no lookup, and resolving an input needs no hash.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplayState {
     history: History,
@@ -106,33 +110,34 @@ pub(crate) struct ReplayState {
     contracts: Contracts,
     /// Log roots at the ends of batches, each with the last batch that ended there.
     roots: BTreeMap<Sequence, (Hash, u64)>,
-    /// The first place that the ledger remembers. It answers as if nothing older had ever existed.
+    /// The first retained log position. The ledger behaves as if earlier history had never existed.
     remembered_from: Sequence,
-    /// The first batch that the ledger remembers. The place does not determine it: a batch without transactions has a head,
-    /// but takes no place.
+    /// The first retained batch. It cannot be derived from the log position, because a batch without transactions has a
+    /// head but occupies no position.
     remembered_from_batch: u64,
-    /// The first place whose notes and settled terms the ledger remembers.
+    /// The first log position whose notes and settled terms the ledger retains.
     references_from: Sequence,
-    /// The first place of the current batch, in which nothing is forgotten.
+    /// The first log position of the current batch. Nothing within the current batch is pruned.
     batch_begins: Sequence,
-    /// The number of rows when forgotten ones were last removed.
+    /// The number of transaction rows just after pruned rows were last removed.
     rows_after_compaction: usize,
-    /// From this size on, the root of every batch's end is known.
+    /// The log size from which the Merkle root at the end of every batch is known.
     roots_from: Sequence,
     /// Settled terms, with the row of the transaction that settled them.
     settled: NameMap<TermsId, u32>,
-    /// Collected for the first command, and kept up to date from then on.
+    /// The index of positions that commands select from. It is built when the first command is replayed, and maintained
+    /// from then on.
     holdings: Option<PositionIndex>,
     /// The active protocol version.
     protocol: Protocol,
     /// Empty before protocol 11. Policies are never pruned or archived.
     policies: ReplayedPolicies,
-    /// Without one, all of the past stays in memory.
+    /// The archive for older history. If `None`, all retained history stays in memory.
     pub(crate) archive: Option<ArchiveLink>,
 }
 
 impl ReplayState {
-    /// An empty state. The seed keeps authors of transactions from choosing names that all fall into one bucket.
+    /// Creates an empty state. The hash seed prevents clients from choosing ids that all fall into one hash bucket.
     pub(crate) fn new(history: History, seed: u64) -> Self {
         Self {
             history,
@@ -201,7 +206,7 @@ impl ReplayState {
         Ok(state)
     }
 
-    /// The state that a chunk claims to begin with, as far as its commands need it.
+    /// Builds the initial state that a chunk claims, limited to the positions that the chunk's commands need.
     pub(crate) fn claimed_by(chunk: &Chunk) -> Self {
         let mut state = Self::new(History::Claimed, 0);
         if chunk.entries.iter().any(|entry| matches!(entry.received.transaction().body.intent, Intent::Command(_))) {
@@ -252,7 +257,8 @@ impl ReplayState {
         self.transactions.get(&origin.transaction)
     }
 
-    /// The index of an output in the list, if its creator has it.
+    /// Returns the index in the output list of the creator's output number `index`, or `None` if there is no such
+    /// output.
     fn place_of(creator: &TransactionRow, index: u16) -> Option<usize> {
         let index = usize::from(index);
         (index < creator.outputs).then(|| creator.first_output.saturating_add(index))
@@ -275,7 +281,7 @@ impl ReplayState {
         Some(sequence)
     }
 
-    /// The transaction that settled these terms, as far as the ledger remembers.
+    /// Returns the transaction that settled these terms, unless that record has been pruned.
     pub(crate) fn settled_by(&self, terms: &TermsId) -> Option<TransactionId> {
         if let Some(row) = self.settled.get(terms) {
             return self.remembered_winner(*row).map(|(winner, _)| winner);
@@ -284,7 +290,7 @@ impl ReplayState {
         Some(by)
     }
 
-    /// The transaction of a row and its place, if its notes and settled terms are remembered.
+    /// Returns the id and log position of the transaction in `row`, if its notes and settled terms are still retained.
     fn remembered_winner(&self, row: u32) -> Option<(TransactionId, Sequence)> {
         let name = self.name(row)?;
         let place = self.transactions.get(&name)?.sequence?;
@@ -296,7 +302,8 @@ impl ReplayState {
         self.protocol >= Protocol::TERMS_SETTLE_ONCE
     }
 
-    /// Whether transactions may carry notes. Without a state, the active version is not known.
+    /// Returns whether transactions may carry notes. Always true for a claimed state, whose active protocol version is
+    /// unknown.
     pub(crate) fn may_have_notes(&self) -> bool {
         self.protocol >= Protocol::NOTES || self.history() == History::Claimed
     }
@@ -316,7 +323,8 @@ impl ReplayState {
         self.protocol = protocol;
     }
 
-    /// The log root at a size, if a batch ended there; `Err` if too little of the past is known.
+    /// Returns the Merkle root at a log size, or `None` if no batch ended there. Fails if the size predates the
+    /// replay's snapshot.
     pub(crate) fn root_at(&self, size: Sequence) -> Result<Option<Hash>, HistoryMissing> {
         match self.roots.get(&size) {
             Some((root, _)) => Ok(Some(*root)),
@@ -332,12 +340,12 @@ impl ReplayState {
         self.roots.insert(size, (root, batch));
     }
 
-    /// Starts a batch whose first transaction gets this place.
+    /// Starts a batch whose first transaction has the log position `next`.
     pub(crate) const fn begin_batch(&mut self, next: Sequence) {
         self.batch_begins = next;
     }
 
-    /// Everything that is remembered in memory, from which to continue later.
+    /// Returns a snapshot of the retained in-memory state, from which a replay can resume.
     pub(crate) fn snapshot(&self, frontier: Frontier, log: merkle::MerkleFrontier, kept: ReplayedHistory) -> Snapshot {
         let mut snapshot = Snapshot {
             frontier,
@@ -374,8 +382,8 @@ impl ReplayState {
         })
     }
 
-    /// Whether the ledger still reports the consumer of an output. It does if it remembers the creator, or if the consumer is
-    /// in the current batch.
+    /// Returns whether the ledger still reports which transaction spent an output. It does so if the output's creator
+    /// is retained, or if the spender is in the current batch.
     fn is_remembered(&self, creator: &TransactionRow, by: u32) -> bool {
         creator.sequence.is_none_or(|sequence| sequence >= self.remembered_from)
             || self
@@ -384,8 +392,8 @@ impl ReplayState {
                 .is_some_and(|sequence| sequence >= self.batch_begins)
     }
 
-    /// Finds listed outputs, all at once and in loops that do nothing else. The look-ups miss the processor's caches, and
-    /// this way they wait for memory together instead of one after another.
+    /// Looks up all touched outputs at once, in tight loops. The lookups miss the CPU caches, and tight loops let the
+    /// misses overlap.
     pub(crate) fn locate(&self, touched: &[Touched]) -> Vec<Located> {
         // most outputs of a transaction are listed one after another
         let mut last: Option<(TransactionId, Option<TransactionRow>)> = None;
@@ -410,7 +418,8 @@ impl ReplayState {
         located
     }
 
-    /// The status of a listed output according to memory. Also checks its identifier, unless that was computed here.
+    /// Returns the status of a touched output according to the in-memory state. Also verifies the output's id, unless
+    /// `ids_are_trusted` is set.
     pub(crate) fn known(&self, output: &Touched, located: &Located, ids_are_trusted: bool) -> OutputKnowledge {
         let creator = located.creator.as_ref();
         let row = located.row.as_ref();
@@ -452,7 +461,7 @@ impl ReplayState {
         self.id_and_fate(creator, place.and_then(|place| self.outputs.get(place)), origin, contract)
     }
 
-    /// Like [`Self::look_up`] for many outputs, in loops of one look-up each: see [`Self::locate`].
+    /// Looks up many outputs like [`Self::look_up`], in tight loops so that cache misses overlap; see [`Self::locate`].
     pub(crate) fn look_up_all<'a>(
         &self,
         named: impl Iterator<Item = (&'a Origin, &'a Contract)>,
@@ -586,27 +595,27 @@ impl ReplayState {
         self.holdings = Some(holdings);
     }
 
-    /// The holdings, if they were collected.
+    /// Returns the index of positions that commands select from, if it has been built.
     pub(crate) const fn collected_holdings(&self) -> Option<&PositionIndex> {
         self.holdings.as_ref()
     }
 
-    /// The number of live outputs, and the number of known transactions.
+    /// Returns the number of unspent outputs and the number of transactions in memory.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.contracts.len(), self.names.len())
     }
 }
 
-/// Too little of the past is known.
+/// The error for a query about history that predates the replay's snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HistoryMissing;
 
-/// A listed output, if commands can choose it.
+/// Returns a touched output as a position that commands can select, if it is a positive position.
 pub(crate) fn held(output: &Touched) -> Option<Held> {
     held_in(output.id, output.origin, &output.contract)
 }
 
-/// A position above zero. Commands choose nothing else.
+/// Returns the contract as a position that commands can select, if it is a positive position.
 pub(crate) fn held_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<Held> {
     match contract {
         Contract::Position(position) if position.quantity.is_positive() => {
@@ -616,7 +625,7 @@ pub(crate) fn held_in(id: OutputId, origin: Origin, contract: &Contract) -> Opti
     }
 }
 
-/// Live positions above zero by owner and asset, in ascending order of identifier.
+/// Unspent, positive positions by owner and asset, sorted by output id.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PositionIndex {
     by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Held>>,
@@ -634,14 +643,14 @@ impl PositionIndex {
     }
 }
 
-/// The changes of holdings by the current chunk.
+/// The positions that the current chunk has created or consumed, as an overlay on a [`PositionIndex`].
 #[derive(Debug, Default)]
 pub(crate) struct HoldingChanges {
-    /// `None` for a position that is gone.
+    /// Changed positions by owner and asset. `None` marks a consumed position.
     by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Option<Held>>>,
 }
 
-/// A position, and its entry before a change.
+/// An undo record: a position, and its previous entry in [`HoldingChanges`].
 pub(crate) type HoldingBefore = (Held, Option<Option<Held>>);
 
 impl HoldingChanges {
@@ -660,7 +669,7 @@ impl HoldingChanges {
         };
     }
 
-    /// The owner's first live position after an identifier.
+    /// Returns the first unspent position of an owner and asset whose id is greater than `after`.
     pub(crate) fn next(
         &self,
         base: Option<&PositionIndex>,

@@ -1,18 +1,19 @@
-//! Verdicts, and counterexamples in words.
+//! Verdicts, and human-readable counterexamples.
 
 use std::fmt;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::{OutputId, Sequence, TransactionId};
 
-/// The result of judging a run of transactions.
+/// The result of checking a range of transactions.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Verdict {
-    /// Every claim is what a serial execution gives.
+    /// Every claim matches a serial execution.
     Proved,
     /// A claim is wrong.
     Refuted(Box<Counterexample>),
-    /// Neither could be shown, for lack of time, memory or knowledge. Never a proof.
+    /// The claims could be neither proved nor refuted, because of insufficient time, memory or history. This never
+    /// counts as a proof.
     Inconclusive(String),
 }
 
@@ -59,7 +60,7 @@ impl From<Finding> for Verdict {
 pub enum Invariant {
     /// Chunks follow one another without gap, repetition or change of ledger.
     Composition,
-    /// Each place of the order has one transaction, and each transaction one place.
+    /// Each log position holds one transaction, and each transaction has one log position.
     Order,
     /// The evidence lists exactly the outputs that its transactions name, with their right identifiers.
     Completeness,
@@ -67,7 +68,7 @@ pub enum Invariant {
     Admission,
     /// A group is complete, and takes effect as a whole or not at all.
     Group,
-    /// Outcomes are those of the serial rule.
+    /// Outcomes match those of executing the transactions serially.
     Outcome,
     /// A transaction observed the state that earlier transactions had left.
     Observation,
@@ -77,16 +78,16 @@ pub enum Invariant {
     PostState,
     /// Assets are conserved except by their issuers.
     Conservation,
-    /// Positions outside bookkeeping are never negative.
+    /// A position is never negative unless its owner has a bookkeeping grant.
     Constraint,
-    /// The order respects real time.
+    /// Log order respects real time.
     RealTime,
-    /// Log root, digest and head are those of the claimed outcomes.
+    /// The Merkle root, UTXO set digest and head match the claimed outcomes.
     Commitment,
 }
 
 impl Invariant {
-    /// The property in words.
+    /// Returns a human-readable description of the invariant.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
@@ -113,27 +114,27 @@ impl fmt::Display for Invariant {
     }
 }
 
-/// A transaction that a counterexample names.
+/// A transaction that is involved in a counterexample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Named {
-    /// Its claimed place; `None` if it is not in the evidence.
+    /// The transaction's claimed log position; `None` if the transaction is not in the evidence.
     pub sequence: Option<Sequence>,
-    /// The transaction that a counterexample names.
+    /// The transaction's id.
     pub id: TransactionId,
 }
 
 /// A claim that cannot be true, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Counterexample {
-    /// The property that it violates.
+    /// The invariant that the claim violates.
     pub invariant: Invariant,
     /// The transactions concerned. The one with the wrong claim comes first.
     pub transactions: Vec<Named>,
     /// The input concerned, as an index into the inputs of the first transaction.
     pub input: Option<u16>,
-    /// The output concerned.
+    /// The output that the wrong claim is about, if any.
     pub output: Option<OutputId>,
-    /// The claim, and what is true instead.
+    /// A human-readable description of the wrong claim and the actual result.
     pub words: String,
 }
 
@@ -159,7 +160,7 @@ impl Counterexample {
         Self { invariant, transactions: Vec::new(), input: None, output: None, words: words.into() }
     }
 
-    /// Adds a transaction, unless it is named already.
+    /// Adds a transaction to the counterexample, unless it is already listed.
     #[must_use]
     pub fn naming(mut self, id: TransactionId, sequence: Option<Sequence>) -> Self {
         if !self.transactions.iter().any(|named| named.id == id && named.sequence == sequence) {
@@ -168,14 +169,14 @@ impl Counterexample {
         self
     }
 
-    /// Sets the output concerned.
+    /// Sets the output that the wrong claim is about.
     #[must_use]
     pub fn about(mut self, output: OutputId) -> Self {
         self.output = Some(output);
         self
     }
 
-    /// Sets the input concerned.
+    /// Sets the index of the input that the wrong claim is about.
     #[must_use]
     pub fn at_input(mut self, input: u16) -> Self {
         self.input = Some(input);

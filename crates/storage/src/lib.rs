@@ -4,9 +4,8 @@
 //! traits, so that the simulator can supply its own disks. Production uses [`SegmentLog`] and [`RocksKv`].
 //! [`conformance`] tests what every implementation must guarantee.
 //!
-//! Invariants: an acknowledged append is durable. A damaged or missing record is reported as a [`StorageFault`],
-//! never returned as data. A write to several tables is atomic, and so is a restore, which replaces the whole
-//! content.
+//! Invariants: an acknowledged append is durable. A corrupt or missing record is reported as a [`StorageFault`], never
+//! returned as data. A write to several tables is atomic, and so is a restore, which replaces the whole content.
 //!
 //! Deliberately absent: any knowledge of Raft, or of what the records and rows mean (see crate `state`).
 

@@ -33,19 +33,16 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     /// `bytes_max`, so the result has at least one record if the range has any.
     ///
     /// # Errors
-    /// A damaged or missing record inside the log is a fault, never a gap in the result.
+    /// Fails if a record inside the log is corrupt or missing. The result never has gaps.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault>;
 
     /// First and last index present, or `None` if the log holds no entry.
-    ///
-    /// # Errors
-    /// The log cannot be read.
     fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault>;
 
-    /// A durable metadata value.
+    /// Returns the durable metadata value for `key`, if it has been set.
     ///
     /// # Errors
-    /// The value is damaged, or the log cannot be read.
+    /// The value is corrupt, or the log cannot be read.
     fn meta(&self, key: MetaKey) -> Result<Option<Bytes>, StorageFault>;
 
     /// Bytes that the log occupies on disk.
@@ -54,7 +51,7 @@ pub trait LogEngine: Send + Sync + Debug + 'static {
     /// The directory cannot be read.
     fn bytes_on_disk(&self) -> Result<u64, StorageFault>;
 
-    /// Lists the durable content for a scrub pass.
+    /// Lists the durable data that a scrub (a background integrity check) verifies.
     fn scrub_items(&self) -> Vec<ScrubItem>;
 
     /// Counters since the engine was opened.
@@ -67,15 +64,15 @@ pub struct LogBatch {
     ops: Vec<LogOp>,
 }
 
-/// One change of the log.
+/// An operation that modifies the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogOp {
     /// Adds the entry that follows the last one. The first entry of an empty log may have any index that is not
     /// purged.
     Put {
-        /// Position of the entry.
+        /// The log index of the entry.
         index: u64,
-        /// The entry, opaque.
+        /// The entry's payload, which the log does not interpret.
         record: Bytes,
     },
     /// Removes this index and everything after it.
@@ -86,15 +83,15 @@ pub enum LogOp {
     PutMeta {
         /// The key to set.
         key: MetaKey,
-        /// The value, opaque.
+        /// The new value, which the log does not interpret.
         value: Bytes,
     },
 }
 
-/// Metadata beside the entries; the numbers are part of the disk format.
+/// The key of a metadata value that is stored alongside the log entries. Its numeric code is part of the disk format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MetaKey {
-    /// The vote of this node.
+    /// This node's Raft vote.
     Vote,
     /// The last log position known to be committed.
     Committed,
@@ -108,7 +105,7 @@ impl MetaKey {
     /// Every key of the log's metadata.
     pub const ALL: [Self; 4] = [Self::Vote, Self::Committed, Self::Purged, Self::Node];
 
-    /// The number on disk.
+    /// Returns the code that represents this key on disk.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -119,7 +116,7 @@ impl MetaKey {
         }
     }
 
-    /// The key with this number.
+    /// Returns the key with this on-disk code, or `None` if the code is unknown.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|key| key.code() == code)
@@ -170,7 +167,7 @@ impl LogBatch {
         &self.ops
     }
 
-    /// Bytes of payload.
+    /// Returns the total size of the batch's records and metadata values, in bytes.
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
         let payload = |op: &LogOp| match op {
@@ -187,7 +184,7 @@ impl LogBatch {
 pub struct LogMetrics {
     /// Batches that became durable.
     pub batches: u64,
-    /// Syncs that made them durable. Fewer than batches, because batches can share a sync.
+    /// The number of disk syncs. It can be lower than `batches`, because batches can share a sync.
     pub syncs: u64,
     /// The number of entries that were written.
     pub entries: u64,
@@ -198,7 +195,7 @@ pub struct LogMetrics {
 }
 
 impl LogMetrics {
-    /// Counts a batch.
+    /// Adds a written batch to the counters.
     fn count(&mut self, batch: &LogBatch) {
         let entries = batch.ops().iter().filter(|op| matches!(op, LogOp::Put { .. })).count();
         self.batches += 1;

@@ -10,11 +10,11 @@ use std::path::Path;
 pub(crate) use self::compaction::{CompactionPace, PacedCompaction};
 pub(crate) use self::deletion::PacedDeletion;
 
-/// With less free space than this, nothing is paced, because both kinds of work free space.
+/// Pacing is disabled below this much free disk space, because both compaction and deletion free space.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 /// Refill period of RocksDB's rate limiter, in microseconds.
 const RATE_LIMIT_REFILL_US: i64 = 10_000;
-/// Compaction goes first once in this many times, so that it is never starved.
+/// RocksDB's rate limiter serves compaction first once in this many refills, so that compaction is never starved.
 const RATE_LIMIT_FAIRNESS: i32 = 10;
 
 /// Limits the write rate of the database in `path`, and keeps its writes out of the page cache.

@@ -1,7 +1,7 @@
-//! The frame around every stored log record, which detects damaged and misplaced records.
+//! The frame around every stored log record, which detects corrupt and misplaced records.
 //!
-//! `tag (8, big endian) | crc32 over tag and payload (4, big endian) | payload`. The tag is the record's index, so a
-//! sound record that the disk returns from the wrong place is detected too.
+//! Layout: `tag (8, big endian) | crc32 over tag and payload (4, big endian) | payload`. The tag is the record's index,
+//! so an intact record that the disk returns from the wrong location is detected too.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ pub enum Damage {
     /// Too short to hold a frame.
     #[error("only {length} bytes are left of the record")]
     Short {
-        /// The number of bytes that are there.
+        /// The number of bytes that were read.
         length: usize,
     },
     /// Checksum and content disagree.
@@ -24,13 +24,13 @@ pub enum Damage {
     Checksum {
         /// Checksum in the frame.
         stored: u32,
-        /// Checksum of what was read.
+        /// The checksum computed from the bytes that were read.
         computed: u32,
     },
-    /// The record is sound but belongs to another index.
+    /// The record is intact but belongs to another index.
     #[error("found the record for index {found} instead")]
     Misplaced {
-        /// Tag in the frame.
+        /// The index that is stored in the frame's tag.
         found: u64,
     },
 }
@@ -55,10 +55,10 @@ pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
     usize::try_from(sealed_bytes).unwrap_or(usize::MAX).saturating_sub(FRAME_BYTES)
 }
 
-/// Returns the payload of a frame, if the frame is sound and has this tag.
+/// Returns the payload of a frame, if its checksum is valid and it has this tag.
 ///
 /// # Errors
-/// The kind of damage.
+/// The frame is truncated, fails its checksum or has another tag.
 pub fn unseal(tag: u64, sealed: &Bytes) -> Result<Bytes, Damage> {
     let short = Damage::Short { length: sealed.len() };
     let (stored_tag, rest) = sealed.split_first_chunk::<TAG_BYTES>().ok_or(short)?;

@@ -1,7 +1,7 @@
 //! One table of opaque rows in RocksDB, filled in bulk and read by key.
 //!
-//! It works in a temporary directory, and is never opened again from there. What has to last is saved as a checkpoint. Saving
-//! and opening both link the table files, so neither takes longer as the table grows.
+//! The table lives in a temporary directory, and is never reopened from there. Rows that must persist are saved as a
+//! checkpoint. Saving and opening both hard-link the table files, so neither takes longer as the table grows.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -17,13 +17,13 @@ use seams::scratch::ScratchDirectory;
 use crate::kv::{Expiries, KvOptions, RowExpiry, Table, filtered_blocks};
 use crate::pacing::{self, CompactionPace, PacedDeletion};
 
-/// The memory that indexes, filters and blocks get: this much, and more for each row. Once the filters do not fit, every look-up
-/// reads the disk several times.
+/// The base size of the cache for indexes, filters and blocks. The cache grows with the row count, because every lookup
+/// reads the disk several times once the filters no longer fit.
 const CACHE_BYTES_MIN: usize = 16 << 20;
 const CACHE_BYTES_MAX: usize = 512 << 20;
-/// The filter's bits for each row. Merged files bypass the page cache, so each false positive reads the disk.
+/// Filter bits per row. Compacted files bypass the page cache, so each false positive costs a disk read.
 const FILTER_BITS: u8 = 14;
-/// Sorted runs at which merging begins. A look-up asks the filter of each.
+/// The number of sorted runs that triggers compaction. A lookup queries the filter of every run.
 const SORTED_RUNS: i32 = 6;
 
 /// A key and its value.
@@ -35,16 +35,17 @@ pub struct ScratchTable {
     options: Options,
     cache: Cache,
     pace: CompactionPace,
-    /// Created for the first rows, so that an empty table needs no disk. The database closes before its directory is removed.
+    /// The database, created when the first rows are added so that an empty table needs no disk. The tuple's field
+    /// sequence closes the database before its directory is removed.
     opened: OnceLock<(DB, PacedDeletion, ScratchDirectory)>,
 }
 
 impl ScratchTable {
-    /// Opens a table below `parent`: empty, or with the rows that were saved in `saved`. Both directories have to be on one
-    /// file system. Merges drop the rows that `expiry` includes.
+    /// Opens a table under `parent`. The table is empty, or starts with the rows in the directory `saved`. Both
+    /// directories must be on the same file system. Compaction drops the rows that `expiry` matches.
     ///
     /// # Errors
-    /// The saved table is missing or damaged.
+    /// The saved table is missing or corrupt.
     pub fn open(parent: &Path, saved: Option<&Path>, expiry: RowExpiry) -> io::Result<Self> {
         let cache = Cache::new_lru_cache(CACHE_BYTES_MIN);
         let expiries = Expiries::default();
@@ -58,9 +59,6 @@ impl ScratchTable {
     }
 
     /// Reads one row.
-    ///
-    /// # Errors
-    /// Damage and faults of the disk.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.opened.get().map_or(Ok(None), |(database, ..)| database.get(key).map_err(io::Error::other))
     }
@@ -68,7 +66,7 @@ impl ScratchTable {
     /// Adds rows with distinct keys, in any order.
     ///
     /// # Errors
-    /// Faults of the disk, or a repeated key.
+    /// The disk fails, or `rows` contains a duplicate key.
     pub fn add(&self, mut rows: Vec<(&[u8], &[u8])>) -> io::Result<()> {
         rows.sort_unstable();
         if rows.is_empty() { Ok(()) } else { self.ingest(self.database(None)?, &rows).map_err(io::Error::other) }
@@ -83,7 +81,7 @@ impl ScratchTable {
     /// Saves the rows in a new directory.
     ///
     /// # Errors
-    /// Faults of the disk, or the directory exists.
+    /// The disk fails, or the directory already exists.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
         Checkpoint::new(self.database(None)?)
             .and_then(|checkpoint| checkpoint.create_checkpoint(directory))
@@ -98,7 +96,7 @@ impl ScratchTable {
         for file in saved.map(fs::read_dir).transpose()?.into_iter().flatten() {
             let file = file?;
             let (from, to) = (file.path(), directory.path().join(file.file_name()));
-            // only table files never change
+            // Only SST files are immutable and safe to hard-link. Other files are copied.
             if from.extension().is_none_or(|extension| extension != "sst") || fs::hard_link(&from, &to).is_err() {
                 fs::copy(from, to)?;
             }
@@ -133,7 +131,7 @@ impl ScratchTable {
         let mut moved = IngestExternalFileOptions::default();
         moved.set_move_files(true);
         database.ingest_external_file_opts(&moved, vec![path])?;
-        // merged runs leave level 0, so the files there are the debt
+        // Compacted runs leave level 0, so the number of files there is the compaction backlog.
         let runs = database.property_int_value(rocksdb::properties::num_files_at_level(0))?;
         self.pace.ingested(database.path(), bytes, runs.unwrap_or_default());
         Ok(self.fit_cache(database)?)
@@ -146,7 +144,8 @@ impl ScratchTable {
     }
 }
 
-/// Room for the filters of these rows, and a fifth more for those that a merge is replacing.
+/// Returns the cache size for this many rows: the base size, the rows' filters, and 20% more for filters that a
+/// compaction is replacing.
 fn cache_bytes(rows: u64) -> usize {
     let filter_bytes = usize::try_from(rows / 8 * u64::from(FILTER_BITS)).unwrap_or(usize::MAX);
     filter_bytes.saturating_add(filter_bytes / 5 + CACHE_BYTES_MIN).min(CACHE_BYTES_MAX)
@@ -157,7 +156,7 @@ fn options(expiries: &Expiries, cache: &Cache) -> Options {
     options.set_block_based_table_factory(&filtered_blocks(cache, FILTER_BITS.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
-    // rows are mostly hashes
+    // Rows consist mostly of hashes, which do not compress.
     options.set_compression_type(DBCompressionType::None);
     options.set_target_file_size_base(1 << 30);
     options.set_max_open_files(512);

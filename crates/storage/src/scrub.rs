@@ -1,4 +1,5 @@
-//! The work of a scrub pass. An engine lists what it stores, and the caller verifies it in small steps at its own pace.
+//! Work items for scrubbing, the background integrity check of stored data. An engine lists its items, and the caller
+//! verifies them in small steps at its own pace.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use crate::StorageFault;
 pub enum DataKind {
     /// The Raft log, including the vote.
     Log,
-    /// The live tables.
+    /// The key-value tables that hold the current state.
     Tables,
     /// A stored snapshot of the tables.
     Snapshot,
@@ -32,11 +33,11 @@ impl ScrubStep {
     }
 }
 
-/// A file, or a similar unit, that a scrub pass verifies.
+/// A file, or a similar unit of stored data, that a scrub verifies.
 pub struct ScrubItem {
-    /// What the item belongs to.
+    /// The kind of stored data that the item contains.
     pub kind: DataKind,
-    /// A unique name that is stable across restarts, so that an interrupted pass can resume.
+    /// A unique name that is stable across restarts, so that an interrupted scrub can resume.
     pub name: String,
     /// The approximate size in bytes.
     pub bytes: u64,

@@ -13,7 +13,7 @@ use crate::StorageFault;
 
 const HEADER: &str = "seriatim-snapshot 1";
 const NAME_BYTES_MAX: usize = 128;
-/// Most files in one manifest. RocksDB, at 64 MiB per file, would hold 6 TiB in that many.
+/// The maximum number of files in a manifest. At 64 MiB per RocksDB file, this allows 6 TiB.
 const FILES_MAX: usize = 100_000;
 
 /// A consistent copy of a store. Its files stay available until this is dropped.
@@ -27,12 +27,12 @@ pub trait SnapshotSource: Send + Sync + Debug + 'static {
     /// The file cannot be read, or is not in the manifest.
     fn read(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault>;
 
-    /// The directory of its files, if they are on this machine's disk.
+    /// Returns the directory that holds the snapshot's files, if they are on the local disk.
     fn directory(&self) -> Option<&Path> {
         None
     }
 
-    /// Marks the snapshot as corrupt. Its store no longer offers it, and verifies all files of the next one.
+    /// Marks the snapshot as corrupt. The store stops offering it, and verifies every file of the next snapshot.
     fn discard(&self) {}
 
     /// Whether [`Self::discard`] was called.
@@ -41,9 +41,6 @@ pub trait SnapshotSource: Send + Sync + Debug + 'static {
     }
 
     /// Writes all files to a sink, in pieces of this size.
-    ///
-    /// # Errors
-    /// The first failed read or write.
     fn copy_to(&self, sink: &mut dyn SnapshotSink, piece_bytes: usize) -> Result<(), StorageFault> {
         for file in self.manifest().files() {
             for offset in (0..file.length().max(1)).step_by(piece_bytes) {
@@ -62,10 +59,11 @@ pub trait SnapshotSink: Send + Debug {
     /// [`StorageFault::SnapshotMismatch`] for a piece that does not fit the manifest, and faults of the disk.
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault>;
 
-    /// Does the part of [`Self::finish`] that grows with the snapshot, and changes nothing yet. Call it before taking locks.
+    /// Performs the part of [`Self::finish`] whose cost grows with the snapshot's size, without changing the store.
+    /// Call it before taking locks.
     ///
     /// # Errors
-    /// As [`Self::finish`].
+    /// Fails for the same reasons as [`Self::finish`].
     fn prepare(&mut self) -> Result<(), StorageFault> {
         Ok(())
     }
@@ -98,7 +96,7 @@ impl FileEntry {
     /// reader rejects the snapshot.
     pub const CORRUPT: Hash = Hash::from_bytes([0; 32]);
 
-    /// Creates an entry, or `None` if the name could lead out of a directory.
+    /// Creates an entry. Returns `None` unless `name` is a plain file name, to prevent path traversal.
     #[must_use]
     pub fn new(name: impl Into<String>, length: u64, hash: Hash) -> Option<Self> {
         let name = name.into();
@@ -147,7 +145,7 @@ impl Manifest {
         &self.files
     }
 
-    /// The entry of a file.
+    /// Returns the entry of the file with this name, if the manifest lists it.
     #[must_use]
     pub fn file(&self, name: &str) -> Option<&FileEntry> {
         let found = self.files.binary_search_by(|entry| entry.name.as_str().cmp(name)).ok()?;

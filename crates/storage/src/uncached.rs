@@ -1,6 +1,8 @@
-//! Reads and writes that bypass the page cache where the file system allows it, for large files that pass through only once.
+//! Direct I/O for large files that are accessed only once. Reads and writes bypass the page cache where the file system
+//! allows it.
 //!
-//! Through the cache they would displace what look-ups need, and gather gigabytes that a sync of the log has to wait behind.
+//! Buffered I/O would evict pages that lookups need, and would accumulate gigabytes of dirty pages that delay syncs of
+//! the log.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,7 +15,7 @@ use rustix::fs::OFlags;
 /// Offsets, lengths and addresses of direct I/O are multiples of this. Every disk in use supports it.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// Up to `length` bytes from `offset` on; fewer only at the end of the file.
+/// Reads `length` bytes starting at `offset`, or fewer if the file ends first.
 pub(crate) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Bytes> {
     let rest = path.metadata()?.len().saturating_sub(offset);
     let length = length.min(usize::try_from(rest).unwrap_or(usize::MAX));
@@ -21,7 +23,7 @@ pub(crate) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Bytes>
     let mut memory = vec![0; blocks + BLOCK_BYTES];
     let from = memory.as_ptr().align_offset(BLOCK_BYTES);
     let direct = direct().read(true).open(path).and_then(|file| file.read_at(&mut memory[from..from + blocks], offset));
-    // a fault of the disk shows again in the second attempt
+    // Fall back to a buffered read. A real disk error recurs there and is returned.
     if !direct.is_ok_and(|read| read >= length) {
         File::open(path)?.read_exact_at(&mut memory[from..from + length], offset)?;
     }
@@ -35,7 +37,7 @@ pub(crate) fn write(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     memory.resize(from, 0);
     memory.extend_from_slice(bytes);
     match direct().write(true).open(path).and_then(|file| file.write_all_at(&memory[from..], offset)) {
-        // not whole blocks, or a file system without direct I/O
+        // The write is not block-aligned, or the file system does not support direct I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             OpenOptions::new().write(true).open(path)?.write_all_at(bytes, offset)
         }

@@ -1,4 +1,4 @@
-//! Seeded histories of valid transactions at the edges: extreme amounts, every limit and every kind of transaction.
+//! Seeded histories of valid edge-case transactions: extreme amounts, every limit and every kind of transaction.
 //!
 //! Every transaction passes stateless validation. Most commit, and the rest are rejected for a stateful reason: they lose
 //! a race, expire, or belong to a group that fails. Scenarios share parties and assets, and are cut into groups and batches
@@ -24,7 +24,7 @@ const LIMITS: Limits = Limits::V1;
 const NOW_MS: u64 = 1_000;
 const AMOUNTS: [i128; 9] = [1, 2, 1 << 63, 1 << 64, (1 << 126) - 1, 1 << 126, (1 << 126) + 1, i128::MAX - 1, i128::MAX];
 
-/// The history for a seed.
+/// Generates the edge-case history for a seed.
 pub fn edge_history(seed: u64) -> Vec<Batch> {
     let mut writer = EdgeWriter { seed, makes_mistakes: true, ..EdgeWriter::default() };
     let scenarios = [
@@ -44,7 +44,7 @@ pub fn edge_history(seed: u64) -> Vec<Batch> {
     writer.mixed_batches()
 }
 
-/// Writes transactions, and signs them when they are taken as a batch.
+/// Builds edge-case transactions, and signs them when they are collected into a batch.
 #[derive(Default)]
 pub struct EdgeWriter {
     seed: u64,
@@ -310,7 +310,8 @@ impl EdgeWriter {
         Submitted::new(members.iter().map(sign).collect())
     }
 
-    /// Positive amounts whose sum is an extreme one.
+    /// Returns `count` positive amounts that add up to one of the extreme values in `AMOUNTS`, or to `count` if that is
+    /// larger.
     fn pieces(&mut self, count: usize) -> Vec<i128> {
         let parts = i128::try_from(count).unwrap();
         let total = self.pick(&AMOUNTS).max(parts);

@@ -1,5 +1,5 @@
-//! Evidence from the real ledger: its own code checks, certifies and applies histories, and its records become
-//! testimonies.
+//! Builds test evidence with the real ledger code, which validates, certifies and applies a history. The resulting
+//! batch records become the claims that the checker reads.
 
 use checker::collect::{self, Testimony};
 use checker::state::Snapshot;

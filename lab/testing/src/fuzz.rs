@@ -1,4 +1,5 @@
-//! What must hold for any bytes. libFuzzer runs these functions (`lab/fuzz`), and so do property tests.
+//! Fuzz targets, which check properties that must hold for arbitrary input bytes. Both libFuzzer (`lab/fuzz`) and
+//! property tests run them.
 
 pub mod ledger;
 pub mod checker;

@@ -54,11 +54,12 @@ struct RandomStep {
     kind: TransactionKind,
     picks: [u8; 4],
     amount: u8,
-    /// Below 8, the transaction has one of several small mistakes in its times or its head.
+    /// Selects a deliberate defect. Values below 7 alter the transaction's expiry time, signed head, signers or input.
     mistake: u8,
 }
 
-/// Histories without commands. The time between batches and the order within each batch vary.
+/// Returns a strategy for random histories without commands. The time between batches and the sequence of submissions
+/// vary.
 pub fn histories() -> impl Strategy<Value = Vec<Batch>> {
     let kinds = prop_oneof![
         4 => Just(TransactionKind::Issue), 1 => Just(TransactionKind::Redeem), 6 => Just(TransactionKind::Pay), 2 => Just(TransactionKind::Merge),
@@ -69,7 +70,7 @@ pub fn histories() -> impl Strategy<Value = Vec<Batch>> {
     batches(kinds.boxed())
 }
 
-/// Histories with commands.
+/// Returns a strategy for random histories that include commands.
 pub fn histories_with_commands() -> impl Strategy<Value = Vec<Batch>> {
     let kinds = prop_oneof![
         8 => Just(TransactionKind::Issue), 3 => Just(TransactionKind::Pay), 1 => Just(TransactionKind::Propose), 1 => Just(TransactionKind::Book),
@@ -98,7 +99,7 @@ fn batches(kinds: BoxedStrategy<TransactionKind>) -> impl Strategy<Value = Vec<B
             let mut submissions: Vec<Submitted> =
                 submissions.into_iter().map(|steps| writer.submission(&steps, log_time)).collect();
             if reversed && submissions.len() > 6 {
-                // so that outputs of the last submissions are named before they are created
+                // Reorder the submissions, so that some outputs are spent before they are created.
                 submissions.rotate_left(5);
             }
             written.push(Batch { log_time: LogTime::from_unix_millis(log_time), submissions });
@@ -128,7 +129,8 @@ struct TransactionContent {
     signers: Vec<&'static str>,
 }
 
-/// For a quarter of all transactions, a note of their first signer. There are few different ones, so they repeat.
+/// Generates a note from the first signer for a quarter of all transactions. There are few distinct notes, so
+/// duplicates occur.
 fn notes(intent: &Intent, signer: Option<&Party>, step: &RandomStep) -> Vec<Note> {
     let Some(party) = signer.copied().filter(|_| step.mistake >= 120) else { return Vec::new() };
     let target = match intent {
@@ -163,7 +165,7 @@ impl HistoryWriter {
                     self.envelope(content, step, log_time)
                 }
             };
-            // before the next member is written, so that it can spend these outputs
+            // Record the outputs now, so that the next member of the group can spend them.
             self.expect_outputs(&draft.0);
             drafts.push(draft);
         }
@@ -245,7 +247,7 @@ impl HistoryWriter {
         let symbol = SYMBOLS[usize::from(c) % 3];
         let amount = Quantity::new(i128::from(step.amount));
         let made = match step.kind {
-            // more positions than a command reads from the state at first
+            // Issue more positions than a command fetches in its first read of the state.
             TransactionKind::Issue if step.picks[3] < 40 => Some(issue_in_pieces(symbol, one, 40)),
             TransactionKind::Issue | TransactionKind::Resubmit => None,
             TransactionKind::Redeem => self.redeem(step),
@@ -409,7 +411,8 @@ impl HistoryWriter {
         Some(content(movements, &[me]))
     }
 
-    /// The partner pays its leg from a position that is large enough, and gets the change.
+    /// Settles a proposed trade. The counterparty pays its leg from a position that is large enough, and receives the
+    /// change.
     fn settle(&self, step: &RandomStep) -> Option<TransactionContent> {
         let output = self.pick(step, step.picks[3], |contract| matches!(contract, Contract::Allocation(_)))?;
         let Contract::Allocation(locked) = output.contract else { return None };

@@ -1,5 +1,5 @@
-//! A consistent liar: it changes claims about transactions at random, and makes everything else fit: fates, digests, log
-//! root, head. The naive model decides whether the result is a lie.
+//! Forges self-consistent evidence. It changes claims about transactions at random, then recomputes the output states,
+//! digests, Merkle root and head to match. The naive model decides whether the result is really false.
 
 use checker::collect::{self, Testimony};
 use checker::frontier::Standing;
@@ -14,7 +14,7 @@ use crate::history::Batch;
 use crate::model::Model;
 use crate::support::Submitted;
 
-/// A history with honest claims about all batches but the last, and a liar's claims about that one.
+/// A history with honest claims about all batches except the last, whose claims may be falsified.
 #[derive(Clone)]
 pub struct FalsifiedHistory {
     /// The replay after the honest batches.
@@ -38,7 +38,7 @@ impl FalsifiedHistory {
         falsified
     }
 
-    /// Starts with honest claims about the last batch, too.
+    /// Creates a history whose claims are all still honest. It is truncated after the batch that `victim` selects.
     pub fn honest(history: &[Batch], victim: usize) -> Self {
         let mut testimonies = fixture::testimonies(history);
         testimonies.truncate(victim % testimonies.len() + 1);
@@ -125,7 +125,7 @@ fn rejection(testimony: &Testimony, line: usize, pick: u16, other: TransactionId
     }
 }
 
-/// The same outcome with other evidence.
+/// Returns the outcome with altered rejection details, such as a different conflicting transaction or input index.
 fn adjust(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> RecordedOutcome {
     let RecordedOutcome::Rejected(reason) = outcome else { return outcome.clone() };
     RecordedOutcome::Rejected(match reason.clone() {
@@ -148,7 +148,8 @@ fn adjust(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> Recorde
     })
 }
 
-/// The chunks of a batch according to the liar. Places, log root, digest and head are made to fit its claims.
+/// Builds the chunks of a falsified batch. Log positions, Merkle root, digest and head are recomputed to match the
+/// claims.
 pub fn chunks(testimony: &Testimony, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
     let mut testimony = testimony.clone();
     let first = replay.frontier().next;
@@ -210,7 +211,8 @@ pub fn is_true(model: &Model, testimony: &Testimony, known: &[Transaction]) -> b
     did.eq(testimony.lines.iter().map(|line| (line.record.transaction, &line.record.outcome)))
 }
 
-/// The submissions that lead to exactly these lines; `None` if there are none.
+/// Reconstructs the submissions that would produce exactly the claimed transactions, or returns `None` if no
+/// submissions could.
 pub fn submissions(testimony: &Testimony, known: &[Transaction]) -> Option<Vec<(Submitted, bool)>> {
     let mut submissions: Vec<(Submitted, bool)> = Vec::new();
     let mut open: Option<AtomicGroupId> = None;
@@ -228,7 +230,7 @@ pub fn submissions(testimony: &Testimony, known: &[Transaction]) -> Option<Vec<(
         let Some(group) = submission.members[0].body.atomic.filter(|group| *group != AtomicGroupId::of(&ids)) else {
             continue;
         };
-        // the rest of a group that was barred
+        // These members are the remainder of a group whose other members were sequenced earlier.
         let all = testimony.groups.iter().find(|all| AtomicGroupId::of(all) == group)?;
         if !all.iter().filter(|member| ids.contains(member)).eq(&ids) {
             return None;

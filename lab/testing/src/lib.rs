@@ -1,7 +1,8 @@
 //! The code that the tests of several crates share. The product does not depend on it.
 //!
-//! The ledger's side: rule tables ([`scenario`]), random [`history`], a naive [`model`], and for the checkers [`scene`] and
-//! [`liar`]. Crate `test-cluster` has what needs nodes.
+//! This crate has the rule tables ([`scenario`]), a random [`history`] generator and a naive ledger [`model`]. For the
+//! checkers it has [`sample_history`] and [`forger`]. Test support that needs running nodes is in the `test-cluster`
+//! crate.
 #![allow(
     missing_docs,
     missing_debug_implementations,

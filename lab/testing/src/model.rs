@@ -1,6 +1,6 @@
-//! The naive ledger, against which the ledger, the checkers and whole clusters are tested: plain maps, and one transaction
-//! after another. It shares only definitions with the ledger: transactions, identifiers, rejections, and where the kept history
-//! and the memory of references begin.
+//! A naive reference model of the ledger, against which the ledger, the checkers and whole clusters are tested. It uses
+//! plain maps and executes transactions serially. It shares only definitions with the ledger: transactions,
+//! identifiers, rejections, and the retention boundaries of history and references.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use ledger::{
 
 use crate::support::Submitted;
 
-/// A live output.
+/// An unspent output in the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelOutput {
     pub origin: Origin,
@@ -56,7 +56,7 @@ pub struct Retained {
     pub references_from: Sequence,
 }
 
-/// The whole ledger.
+/// A naive, serial reference implementation of the ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     pub live: BTreeMap<OutputId, ModelOutput>,
@@ -67,13 +67,13 @@ pub struct Model {
     payable: BTreeMap<(Party, AssetType), BTreeMap<OutputId, i128>>,
     /// The log root at the end of each batch by log size, with the last batch of that size.
     roots: BTreeMap<Sequence, (Hash, u64)>,
-    /// `None` keeps history for ever.
+    /// The history retention period in milliseconds. `None` retains all history.
     keep_history_ms: Option<u64>,
     history: KeptHistory,
-    /// From the first batch of protocol 7 on.
+    /// The retention state of references. `None` before the first batch of protocol 7.
     references: Option<ReferenceMemory>,
     protocol: Protocol,
-    /// The first place of the current batch, and the time by which its transactions have expired.
+    /// The first log position of the current batch.
     batch_start: Sequence,
     batch_expiry: LogTime,
     /// The number of transactions in the log that the model has not seen.
@@ -100,7 +100,8 @@ impl Model {
         self.skipped += next.get().saturating_sub(self.sequence().get());
     }
 
-    /// Orders and applies submissions, each with whether it passed validation. Returns every member's place and outcome.
+    /// Sequences and applies submissions, each paired with whether it passed validation. Returns every member's log
+    /// position and outcome.
     pub fn batch(
         &mut self,
         time: LogTime,
@@ -161,8 +162,8 @@ impl Model {
         record
     }
 
-    /// Moves the beginning of the kept history, and activates a change of the configuration. The caller provides the head,
-    /// because the model has no Merkle tree.
+    /// Ends a batch: advances the start of the retained history, and activates any configuration change. The caller
+    /// provides the head, because the model has no Merkle tree.
     pub fn end_batch(&mut self, head: &Head, change: Option<&ConfigurationChange>) {
         if self.protocol >= Protocol::REFERENCES {
             self.references.get_or_insert_with(|| ReferenceMemory::of(&self.history, head.batch - 1));
@@ -191,12 +192,12 @@ impl Model {
         }
     }
 
-    /// The latest `valid_until` with which a transaction is ordered at this time.
+    /// Returns the latest `valid_until` that a transaction may have to be sequenced at this log time.
     pub fn valid_until_max(&self, time: LogTime, limits: &Limits) -> LogTime {
         time.plus_millis(limits.validity_ms_max.min(self.keep_history_ms.unwrap_or(u64::MAX)))
     }
 
-    /// All records, by their place in the order.
+    /// Returns all outcome records, sorted by log position.
     pub fn order(&self) -> Vec<OutcomeRecord> {
         let mut records: Vec<_> = self.records.values().cloned().collect();
         records.sort_by_key(|record| record.sequence);
@@ -269,8 +270,8 @@ impl Model {
         Ok(change)
     }
 
-    /// The terms that this intent settles. Neither these nor proposed terms may have settled before, as far as the ledger
-    /// remembers.
+    /// Returns the terms that this intent settles. Fails if the retained history shows that any settled or proposed
+    /// terms have already settled.
     fn settles(&self, intent: &Intent) -> Result<Vec<TermsId>, Rejection> {
         let (settled, proposed): (Vec<TermsId>, Vec<TermsId>) = match intent {
             Intent::Command(Command::Transfer { .. }) => return Ok(Vec::new()),
@@ -290,10 +291,10 @@ impl Model {
         }
     }
 
-    /// The transaction that settled these terms or committed this note, as far as the ledger remembers.
+    /// Returns the transaction that settled these terms or committed this note, unless that record has been pruned.
     fn remembered(&self, key: &TermsId) -> Option<TransactionId> {
         let winner = self.settled.get(key)?;
-        // a winner in the current unit has no record yet
+        // An earlier member of the current atomic group has no record yet.
         let sequence = self.records.get(winner).map_or(self.sequence(), |record| record.sequence);
         (sequence >= self.retained().references_from).then_some(*winner)
     }
@@ -333,7 +334,8 @@ impl Model {
         })
     }
 
-    /// A command consumes its payers' positions in the order of their identifiers, and returns the change.
+    /// Computes a command's effects. The command consumes its payers' positions by ascending id, and returns the
+    /// change.
     fn command(&self, command: &Command, limits: &Limits) -> Result<Change, Rejection> {
         let legs = match command {
             Command::Transfer { asset, from, to, quantity } => {
@@ -372,8 +374,8 @@ impl Model {
         Ok(change)
     }
 
-    /// The transaction that consumed an output. Known only if the output was created within the kept history or consumed in
-    /// the current batch; any other spent output counts as unknown.
+    /// Returns the transaction that consumed an output. It is known only if the output was created within the retained
+    /// history or consumed in the current batch. Any other spent output counts as unknown.
     fn consumer(&self, output: &OutputId, origin: &Origin) -> Option<TransactionId> {
         let winner = *self.spent.get(output)?;
         let place = |id: &TransactionId| self.records.get(id).map(|record| record.sequence);

@@ -11,13 +11,19 @@
 //! ```
 //! An expectation is `commits` (the default) or a rejection's number and name.
 //!
-//! Statements, separated by `;`:
-//! `sign A B` signers, sorted; `signers A B` as given; `forge A` a false signature; `unsigned` no signatures at all;
-//! `spend C [by RIGHT]`, `refer C`, `out C`; `issue Q SYM`, `redeem Q SYM`; `propose T`, `settle T`, `reject T`;
-//! `transfer A B Q SYM` and `swap T` make it a command; `until MS`, `head latest|bogus`, `cluster other`, `group N`;
-//! `nonce N` (equal statements with one nonce are one transaction);
-//! `note A REFERENCE pays|terms INDEX` (`#` in a reference is the note's index), `describe SYM DECIMALS`;
-//! `trailing` and `cut` damage the bytes; `absent`, `loose`, `first` damage a group; `times N STATEMENT` repeats.
+//! Statements are separated by `;`:
+//! * `sign A B` adds signers in sorted order, and `signers A B` sets them as given. `forge A` gives a signer an invalid
+//!   signature, and `unsigned` omits all signatures.
+//! * `spend C [by RIGHT]`, `refer C` and `out C` add an input, a reference and an output.
+//! * `issue Q SYM` and `redeem Q SYM` change the supply.
+//! * `propose T`, `settle T` and `reject T` reveal terms.
+//! * `transfer A B Q SYM` and `swap T` make the transaction a command.
+//! * `until MS`, `head latest|bogus`, `cluster other`, `group N` and `nonce N` set fields of the body. Equal statements
+//!   with the same nonce give the same transaction.
+//! * `note A REFERENCE pays|terms INDEX` and `describe SYM DECIMALS` add notes. `#` in a reference stands for the
+//!   note's index.
+//! * `trailing` and `cut` corrupt the bytes. `absent`, `loose` and `first` make an atomic group invalid.
+//! * `times N STATEMENT` repeats a statement.
 //!
 //! `C` is a contract (`alice:10:USD`, `grant:alice:USD`, `lock:T:0[,qty=..,payer=..,asset=..,return=..,expires=..]`,
 //! each with an optional `#N` that fixes its invented origin) or an output of an earlier transaction (`one.0`).
@@ -175,7 +181,7 @@ impl RowRun<'_> {
         }
     }
 
-    /// Submits the pending transactions as one bundle and compares the answers.
+    /// Submits the pending transactions as one bundle, and compares their outcomes with the expectations.
     fn flush(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -304,7 +310,7 @@ fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, Sub
     (members, Submitted::new(transactions))
 }
 
-/// A transaction under construction, with the mistakes that it is to have.
+/// A transaction under construction, with the deliberate defects that its scenario specifies.
 struct ScenarioDraft {
     body: Body,
     movements: Movements,
@@ -467,7 +473,7 @@ impl ScenarioDraft {
         Transaction { body, signatures }
     }
 
-    /// The gateway's answer to the bytes, before any other check.
+    /// Returns the result of decoding the transaction's bytes, which is the gateway's first check.
     fn decoding(&self) -> Result<(), Rejection> {
         let mut bytes = self.transaction().encode();
         if self.trailing {

@@ -1,4 +1,4 @@
-//! A small history that offers an occasion for every kind of lie, and the lies.
+//! A small sample history to which every kind of forgery can be applied, and the catalogue of those forgeries.
 
 mod lies;
 
@@ -141,8 +141,8 @@ fn lock(terms: &Terms) -> Contract {
 }
 
 impl Scene {
-    /// The first batch issues assets; the second has races, chains, terms, bookkeeping and groups; in the third, allocations
-    /// have expired.
+    /// Builds the sample history. The first batch issues assets. The second has races, chains, terms, bookkeeping and
+    /// atomic groups. In the third, allocations have expired.
     pub fn new() -> Self {
         let issue = |nonce, symbol: &'static str, to: &str, quantity| {
             SceneDraft::signed_by(&[crate::support::issuer_of(symbol)])
@@ -244,7 +244,7 @@ impl Scene {
         }
     }
 
-    /// The transaction with this name.
+    /// Returns the id of the transaction with this name.
     pub fn id(&self, name: &str) -> TransactionId {
         self.names[name].id()
     }
@@ -262,7 +262,8 @@ impl Scene {
         found.unwrap()
     }
 
-    /// The history up to the batch of a transaction, with changed claims about that batch. All else is made to fit them.
+    /// Returns the history up to the batch that contains the transaction `name`, with that batch's claims altered by
+    /// `change`. The rest of the evidence is recomputed to match.
     fn lie(&self, name: &str, change: impl FnOnce(&mut Testimony, usize)) -> Vec<Chunk> {
         let (batch, line) = self.place(name);
         let (mut chunks, replay) = fixture::chunks(&self.testimonies[..batch], 6);
@@ -272,7 +273,7 @@ impl Scene {
         chunks
     }
 
-    /// Like [`Self::lie`], but with the head and frontier that the nodes signed.
+    /// Forges a batch like [`Self::forge`], but leaves the head and frontier as the nodes signed them.
     fn lie_under_the_real_head(&self, name: &str, change: impl FnOnce(&mut Testimony, usize)) -> Vec<Chunk> {
         let (batch, _) = self.place(name);
         let head = self.testimonies[batch].head;
@@ -317,17 +318,18 @@ impl Scene {
         self.replaced_by("last", draft.sign(34))
     }
 
-    /// The output for which transactions raced, and the winner.
+    /// Returns the output that two transactions tried to spend, and the transaction that succeeded.
     pub fn spent_by_winner(&self) -> (ledger::OutputId, TransactionId) {
         (self.output("usd", 0), self.id("winner"))
     }
 
-    /// Another transaction that would consume that output.
+    /// Returns a new transaction that tries to spend the output that the transaction `winner` has already spent.
     pub fn spends_what_winner_spent(&self) -> Transaction {
         SceneDraft::signed_by(&["alice"]).spend(&self.names["usd"], 0).pay("bob", 100, "USD").sign(41)
     }
 
-    /// The true chunks up to the one with this transaction, which is changed.
+    /// Returns the honest chunks up to the one that contains the transaction `name`, after applying `change` to that
+    /// chunk.
     fn chunk_with(&self, name: &str, change: impl FnOnce(&mut Chunk, usize)) -> Vec<Chunk> {
         let (mut chunks, id) = (self.honest(), self.id(name));
         let at = chunks.iter().position(|chunk| chunk.entries.iter().any(|entry| entry.id() == id)).unwrap();

@@ -20,7 +20,7 @@ pub(crate) fn outcome_name(entry: &Entry) -> &'static str {
     }
 }
 
-/// The transaction to which this one is claimed to have lost a race.
+/// Returns the earlier, conflicting transaction that this entry's rejection names, if any.
 pub(crate) const fn winner(entry: &Entry) -> Option<TransactionId> {
     match entry.outcome {
         RecordedOutcome::Rejected(

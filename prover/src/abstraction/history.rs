@@ -57,8 +57,8 @@ pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult]
     }
 }
 
-/// The evidence lists no state for terms and notes. They count as used before the batch if a rejection names a winner from
-/// outside it, which the replay verifies.
+/// Infers the initial state of terms or a note, which the evidence does not list. They count as used before the batch
+/// if a rejection names a conflicting transaction from outside the batch, which the replay verifies.
 fn prior_state_of_key(
     index: &BatchIndex<'_>,
     claims: &[ClaimedResult],
@@ -73,7 +73,7 @@ fn prior_state_of_key(
     winners.find(|winner| !ids.get_or_insert_with(all_ids).contains(winner)).map_or(OPEN, |by| Fate::Spent { by })
 }
 
-/// The distinct states that one history mentions.
+/// Assigns small numbers to the distinct states that one object's history mentions.
 struct Writers(Vec<Fate>);
 
 impl Writers {

@@ -1,4 +1,4 @@
-//! Turns a batch's policy evidence into instances. No rule is executed here.
+//! Turns a batch's signing policy evidence into proof obligations. No rule is executed here.
 //!
 //! A party's windows show that each transaction names the policy that the latest earlier change wrote. Its quorum and
 //! transition instances start from the state that the same change wrote. Policies never depend on UTXO outcomes, so these
@@ -67,9 +67,9 @@ struct PolicyTimeline<'a> {
     party: Party,
     state: Option<&'a PolicyState>,
     later: std::slice::Iter<'a, PolicyState>,
-    /// The policy in force before the open window.
+    /// The policy in force before the current window of accesses.
     initial: Option<PolicyId>,
-    /// The accesses of the open window, each with its entry.
+    /// The accesses in the current window, each with the index of its transaction.
     window: Vec<(usize, PolicyAccess<Option<PolicyId>>)>,
 }
 
@@ -176,7 +176,7 @@ fn roles(policy: Option<&Policy>, key: &PublicKey) -> [bool; 4] {
     [spend, admin, recovery, policy.is_some_and(|policy| policy.readers.contains(key))]
 }
 
-/// The pattern of a change, and its counters and times in the order in which the encoder declares them.
+/// Returns the pattern of a policy change, and its counters and times in the encoder's declaration order.
 fn transition(
     chunk: &Chunk,
     entry: &Entry,

@@ -1,5 +1,5 @@
-//! Checks that the ledger still has a batch as this prover knows it. A ledger that was restored from a backup lacks all
-//! later batches.
+//! Checks that the ledger still has a batch that this prover has replayed. A ledger that was restored from a backup is
+//! missing all batches after the backup.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use super::NodeClient;
 /// How long a node may take to send a batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The nodes' answer about a batch.
+/// The result of asking the nodes whether they still have a batch that the prover has replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Continuity {
     /// One node has the same batch, or has pruned it.
     Confirmed,
     /// No node has the same batch, and most have a different one or none.
     Denied,
-    /// Too few nodes have answered.
+    /// Too few nodes responded to decide.
     Unknown,
 }
 
@@ -56,7 +56,8 @@ async fn has_batch(node: &Client, known: &Frontier) -> Result<bool, Problem> {
     };
     match first {
         Some(Ok(record)) => Ok(known.agrees_with(&record.head)),
-        // nobody can continue from there; whoever asks for the evidence finds and reports that
+        // The batch was pruned. If the prover cannot resume from there, its next request for evidence detects and
+        // reports that.
         Some(Err(problem)) if problem.kind == ProblemKind::PositionUnavailable => Ok(true),
         Some(Err(problem)) => Err(problem),
         None => Err(Problem::new(ProblemKind::Unreachable, "the evidence stream ended")),

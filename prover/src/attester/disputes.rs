@@ -1,4 +1,5 @@
-//! Tells a lying node from a wrong ledger, by what the other nodes serve. Nodes are counted from 0, in the order given.
+//! Distinguishes a Byzantine node from an incorrect ledger by comparing the evidence that the nodes serve. Nodes are
+//! indexed from 0, as listed in the configuration.
 
 use std::sync::Arc;
 
@@ -14,17 +15,18 @@ use super::metrics::ProverState;
 
 type Evidence = BoxStream<'static, Result<BatchRecord, Problem>>;
 
-/// Who is at fault for evidence that was not accepted.
+/// The component that is responsible for rejected evidence.
 pub(crate) enum Blame {
-    /// The node that sent it, which is no longer followed.
+    /// The node that sent the evidence is faulty. The prover stops following it.
     Node(String),
-    /// The ledger: several nodes serve it, and fewer serve anything better.
+    /// The ledger is incorrect: several nodes serve the rejected evidence, and fewer serve a version that could be
+    /// valid.
     Ledger,
-    /// Too few nodes have answered. That is neither a proof nor a refutation.
+    /// Too few nodes responded to assign blame, so the batch is neither proved nor refuted.
     Unknown(String),
 }
 
-/// Asks the nodes about each other's evidence.
+/// Resolves disputes about a batch by comparing the versions that different nodes serve.
 #[derive(Clone)]
 pub(crate) struct Disputes {
     all: Client,
@@ -38,8 +40,9 @@ impl Disputes {
         Self { all: all.clone(), addresses: nodes.iter().map(|node| node.address.clone()).collect(), files, shared }
     }
 
-    /// A node's evidence, each batch compared with a second node's if one answers. It ends with a problem where most nodes serve
-    /// another batch. Without this, a node could make honest provers disagree, with another valid signature of one transaction.
+    /// Wraps a node's evidence stream so that each batch is compared with a second node's version, if one responds. The
+    /// stream yields an error where most nodes serve a different batch. Without this check, a node could make honest
+    /// provers disagree by substituting another valid signature in a transaction.
     pub(crate) fn witnessed(&self, source: usize, evidence: Evidence) -> Evidence {
         let next = move |(disputes, mut witnesses, mut evidence): (Self, Witnesses, Evidence)| async move {
             let mut next = evidence.next().await?;
@@ -54,7 +57,8 @@ impl Disputes {
         stream::unfold((self.clone(), Witnesses::new(&self.all), evidence), next).fuse().boxed()
     }
 
-    /// Names the nodes that serve another batch than the majority. Returns the lie of `source`, if it is one of them.
+    /// Marks as faulty the nodes whose version of a batch differs from the majority's. If `source` is among them,
+    /// returns a description of its fault.
     async fn outvote(&self, source: usize, record: &BatchRecord) -> Option<String> {
         let versions = self.all.versions_of_batch(source, record).await;
         let Some(agreed) = versions.iter().find(|version| version.endpoints.len() > 1 && prevails(version, &versions))
@@ -120,7 +124,8 @@ impl Disputes {
         self.shared.is_faulty(self.address(node))
     }
 
-    /// Whether there is nobody else to ask. No head covers signatures and keys, so to refute those, the ledger must have no other node.
+    /// Returns whether `source` is the only node that can be consulted. Heads do not cover signatures and keys, so a
+    /// refutation of those also requires that the ledger has no other node.
     async fn is_only_source(&self, source: usize, version: &ServedBatch, verdict: &Verdict) -> bool {
         let refutation = if let Verdict::Refuted(counterexample) = verdict { Some(&**counterexample) } else { None };
         (0..self.addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))
@@ -137,7 +142,8 @@ impl Disputes {
         what
     }
 
-    /// Keeps a record that was not accepted. Of a known liar none is kept, because it could fill the disk.
+    /// Saves a rejected record to disk. Records from a node that is already marked as faulty are skipped, because that
+    /// node could fill the disk.
     fn save(&self, node: usize, record: &BatchRecord, why: &str) {
         let (node, batch) = (self.address(node), record.head.batch);
         if self.shared.is_faulty(node) {

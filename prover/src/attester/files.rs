@@ -1,10 +1,11 @@
-//! A prover's files: copies of the replay and refuted evidence.
+//! A prover's files: checkpoints and refuted evidence.
 //!
-//! None of them is trusted: a copy has to be complete, and its state has to match the head that it names.
+//! The files are not trusted. A checkpoint must be complete, and its state must match the head that it refers to.
 //!
-//! `replay-N.copy` is the replay's memory after batch N. Once the replay has archived a part of its past, `replay-N.archive/`
-//! belongs to it, and is written first. `scratch/` holds the archives that are open. `incarnation` names the cluster
-//! that the checkpoints came from, and `discarded/` holds those whose batches a restore has undone.
+//! `replay-N.copy` is the checkpoint of the replay's in-memory state after batch N. Once the replay has archived part
+//! of its history, the checkpoint also includes `replay-N.archive/`, which is written first. `scratch/` holds the open
+//! archives. `incarnation` identifies the cluster that the checkpoints came from, and `discarded/` holds checkpoints
+//! whose batches a restore has undone.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +23,7 @@ use ledger::{ClusterId, Hash};
 use seams::files::remove;
 use tokio::sync::Semaphore;
 
-/// The minimum number of checkpoints that are kept. The newest may be ahead of the last attestation that was ordered.
+/// The minimum number of checkpoints to retain. The newest may be ahead of the last attestation in the log.
 const COPIES: usize = 2;
 const COPY: &str = "replay-";
 const COPY_EXTENSION: &str = "copy";
@@ -32,10 +33,11 @@ const INCARNATION: &str = "incarnation";
 const DISCARDED: &str = "discarded";
 /// Releases up to 0.3.0 stored their pattern cache in this file.
 const PATTERNS: &str = "patterns";
-/// How many copies with an archive may be sent at once. Each takes a thread and an open archive.
+/// The maximum number of concurrent exports of checkpoints that have an archive. Each export takes a thread and an open
+/// archive.
 const EXPORTS_MAX: usize = 2;
 
-/// How a prover keeps its past out of memory.
+/// Settings for moving a replay's older history from memory to disk.
 #[derive(Debug, Clone, Copy)]
 pub struct Archiving {
     /// Opens archives in the prover's directory.
@@ -64,7 +66,7 @@ impl ProverDirectory {
         Self { directory, cluster, archiving: None, exports: Arc::new(Semaphore::new(EXPORTS_MAX)) }
     }
 
-    /// Gives replays an archive.
+    /// Sets the archive settings for the replays that are created from this directory.
     pub(crate) fn with_archiving(self, archiving: Option<Archiving>) -> Self {
         Self { archiving, ..self }
     }
@@ -89,7 +91,7 @@ impl ProverDirectory {
         }
         let copy = MemoryCopy::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
         if let Some(archive) = replay.archive() {
-            // an earlier copy of this batch must never be paired with the new archive
+            // An earlier checkpoint of this batch must never be paired with the new archive.
             remove(&path)?;
             seams::files::sync_directory_of(&path)?;
             remove(&path.with_extension(ARCHIVE_EXTENSION))?;
@@ -98,7 +100,8 @@ impl ProverDirectory {
         seams::files::replace(&path, &copy.to_bytes())
     }
 
-    /// Deletes the checkpoints up to a batch, except the newest [`COPIES`] and the needed ones.
+    /// Deletes the checkpoints up to batch `up_to`, except the newest [`CHECKPOINTS_MIN`] and those for which
+    /// `is_needed` is true.
     pub(crate) fn remove_checkpoints(&self, up_to: u64, is_needed: impl Fn(u64) -> bool) -> io::Result<()> {
         let mut copies = self.copies()?;
         // after a return to an unproved batch, later checkpoints must not displace the new ones
@@ -109,7 +112,7 @@ impl ProverDirectory {
         self.remove_orphans()
     }
 
-    /// Removes saved archives without a copy, including unfinished ones.
+    /// Removes saved archives that have no checkpoint file, including unfinished archives.
     fn remove_orphans(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
@@ -124,12 +127,13 @@ impl ProverDirectory {
         Ok(())
     }
 
-    /// The path of the copy that ends with this batch.
+    /// Returns the path of the checkpoint taken after this batch.
     pub(crate) fn copy_path(&self, batch: u64) -> PathBuf {
         self.directory.join(format!("{COPY}{batch:020}.{COPY_EXTENSION}"))
     }
 
-    /// Imports a copy from another prover, unless the directory has a usable one. Returns whether it did.
+    /// Imports another prover's checkpoint, unless the directory already has a usable one. Returns whether it was
+    /// imported.
     pub(crate) fn import_copy(&self, file: &Path) -> io::Result<bool> {
         if self.newest_replay(u64::MAX, 0)?.is_some() {
             return Ok(false);
@@ -183,7 +187,8 @@ impl ProverDirectory {
         Ok(self.copies()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
     }
 
-    /// Opens the newest copy before a batch. One that has an archive is put together while it is read, and the file is then a pipe.
+    /// Opens the newest checkpoint before a batch. A checkpoint with an archive is assembled while it is read, in which
+    /// case the returned file is a pipe.
     pub(crate) fn newest_copy(&self, before: u64) -> io::Result<Option<File>> {
         let Some((_, path)) = self.copies()?.into_iter().rfind(|(batch, _)| *batch < before) else { return Ok(None) };
         let saved = path.with_extension(ARCHIVE_EXTENSION);
@@ -204,7 +209,7 @@ impl ProverDirectory {
         Ok(Some(OwnedFd::from(reader).into()))
     }
 
-    /// The replay from the newest usable copy that ends with this batch or an earlier one.
+    /// Restores the replay from the newest usable checkpoint at or before batch `at_most`.
     pub(crate) fn newest_replay(&self, at_most: u64, seed: u64) -> io::Result<Option<Replay>> {
         for (batch, path) in self.copies()?.into_iter().rev().filter(|(batch, _)| *batch <= at_most) {
             match self.read_replay(&path, seed) {
@@ -218,11 +223,11 @@ impl ProverDirectory {
         Ok(None)
     }
 
-    /// The frontiers of all copies that end with a later batch.
+    /// Returns the frontiers of all checkpoints after `batch`.
     pub(crate) fn later_frontiers(&self, batch: u64) -> io::Result<Vec<Frontier>> {
         let later = self.copies()?.into_iter().filter(|(copied, _)| *copied > batch);
         let read = later.map(|(_, path)| Ok(*read_copy(&path)?.frontier()));
-        // a copy that cannot be read is never used, so it does not matter here
+        // An unreadable checkpoint is never used, so it can be ignored here.
         Ok(read.filter_map(|read: io::Result<Frontier>| read.ok()).collect())
     }
 
@@ -235,7 +240,7 @@ impl ProverDirectory {
         Ok(copy.replay(self.cluster, seed, self.open_archive(archiving, saved.as_deref())?, archiving.recent_rows)?)
     }
 
-    /// The copies with their last batches, ascending.
+    /// Lists the checkpoints with their last batches, in ascending order.
     fn copies(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let mut copies = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
@@ -329,7 +334,7 @@ mod tests {
         assert_eq!((read.frontier(), read.log()), (replay.frontier(), replay.log()));
         let other = ProverDirectory::new(directory.path().to_owned(), ClusterId::of_name("other"));
         assert!(other.newest_replay(u64::MAX, 1).unwrap().is_none());
-        // a copy from elsewhere is imported only if it is of this ledger and the directory has none
+        // An external checkpoint is imported only if it belongs to this ledger and the directory has none.
         let elsewhere = tempfile::tempdir().unwrap();
         let taken = elsewhere.path().join("taken");
         io::copy(&mut files.newest_copy(u64::MAX).unwrap().unwrap(), &mut File::create(&taken).unwrap()).unwrap();

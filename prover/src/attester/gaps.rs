@@ -21,7 +21,7 @@ pub(super) struct VerdictIndex {
     provers: BTreeMap<Party, KeyVerdicts>,
 }
 
-/// The verdicts of one key, each kind in ascending order.
+/// The batches that one prover key has attested, grouped by verdict and sorted in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct KeyVerdicts {
     proved: BatchSet,

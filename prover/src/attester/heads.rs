@@ -10,10 +10,10 @@ use tokio::time::sleep;
 use super::NodeClient;
 use super::metrics::ProverState;
 
-/// The pause between two rounds.
+/// The pause between two rounds of head comparisons.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Asks every node for its newest head, again and again.
+/// Polls every node for its latest head and compares it with the proved head. Never returns.
 pub(crate) async fn compare(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
     loop {
         // ask all nodes at once, so that a dead one does not delay the others

@@ -1,5 +1,5 @@
-//! The thread that judges batches. It replays them in order, while workers verify the signatures of later batches and decompose
-//! earlier ones into patterns. Cache misses are rare, so this thread has the only solver.
+//! The thread that checks batches. It replays them in order, while workers verify the signatures of later batches and
+//! decompose earlier batches into patterns. Pattern cache misses are rare, so this thread has the only solver.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -31,63 +31,66 @@ use super::metrics::ProverState;
 use super::workers::{PendingWork, Workers};
 use super::{AttesterDependencies, AttesterOptions};
 
-/// How many jobs may wait.
+/// The maximum number of jobs queued for the checker thread.
 const JOBS_MAX: usize = 8;
-/// How many jobs the workers may begin before their turn.
+/// The number of queued jobs that the workers may prepare ahead of the current job.
 const JOBS_AHEAD: usize = 2;
-/// A worker verifies the signatures of at least this many transactions together, if the job has them. Fewer cost more per signature.
+/// The minimum number of transactions whose signatures a worker verifies together, if the job has that many. Smaller
+/// sets cost more per signature.
 const SCREENED_TOGETHER: usize = 512;
-/// A copy of the replay is due after as many transactions as the replay holds, but at least this many. So all copies together
-/// write at most twice as much as the last one.
+/// The minimum number of transactions between size-triggered checkpoints. A checkpoint is due after as many
+/// transactions as the replay holds, so all checkpoints together write at most twice as much as the last one.
 const COPY_TRANSACTIONS_MIN: u64 = 1_000_000;
-/// If the ledger forgets history, or is going to, a copy is due whenever the last one is older than this fraction (a third)
-/// of what the ledger remembers, because no prover could continue from a copy before that. This also holds before the ledger
-/// forgets for the first time: the first copy ends with batches that are not attested yet, and a prover that then has to
-/// start again after the last attestation needs an older copy.
+/// The number of checkpoints to take within the retained history of a ledger that prunes, because no prover can resume
+/// from a checkpoint that is older than that history. A checkpoint is due when the last one is older than a third of
+/// the retained history. The rule also applies before the first pruning: the first checkpoint includes batches that are
+/// not attested yet, and a prover that must restart from its last attestation needs an older checkpoint.
 const COPIES_PER_HISTORY: u64 = 3;
-/// The limit of checkpoints after the last attested batch. None of them can be deleted, because an attestation may end at any batch.
+/// The maximum number of checkpoints after the last attested batch. None of them can be deleted, because an attestation
+/// may end at any batch.
 const CHECKPOINTS_AHEAD_MAX: usize = 8;
 
-/// A job for the thread.
+/// A job for the batch checker thread.
 #[derive(Debug)]
 pub(crate) enum JudgeRequest {
-    /// Moves the replay to batch `at_most` or an earlier one, or leaves it where it is if everything judged since `at_most` is
-    /// known. With `from_scratch`, what was judged since then does not count, and a checkpoint that is closer to `at_most`
-    /// replaces the replay. Replies go to `reply_to` from now on.
+    /// Moves the replay to batch `at_most` or earlier, unless the verdicts of all batches since `at_most` are still
+    /// cached. With `from_scratch`, cached verdicts are ignored, and a checkpoint that is closer to `at_most` replaces
+    /// the replay. All later replies go to `reply_to`.
     Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<JudgeReply> },
-    /// Processes batches of `bytes` bytes in total, in order. Those up to `attested` were attested before, and are only
-    /// replayed.
+    /// Processes batches in order. `bytes` is their total size. Batches up to `attested_batch` are already attested,
+    /// and are only replayed.
     Follow { batches: Vec<BatchRecord>, bytes: usize, attested: u64 },
 }
 
-/// An answer of the thread.
+/// A response from the batch checker thread.
 #[derive(Debug)]
 pub(crate) enum JudgeReply {
     /// The replay is ready to continue.
     Restored {
-        /// Where it continues.
+        /// The frontier from which the replay continues.
         start: Frontier,
-        /// The frontiers of the copies found on disk: the one that it continues from, and later ones.
+        /// The frontiers of the checkpoint that the replay resumes from and of any later checkpoints on disk.
         found: Vec<Frontier>,
-        /// The batches judged after the batch `at_most`, up to `start`.
+        /// The cached results of the batches after `at_most`, up to `start`.
         since: Vec<Judged>,
-        /// Why the batch that ends at `start` cannot be attested yet. That batch is then missing from `since`.
+        /// The reason why the batch that ends at `start` cannot be attested yet. If set, that batch is omitted from
+        /// `unattested`.
         held: Option<String>,
     },
     /// The replay could not be restored, or its archive failed.
     Failed(String),
-    /// All batches of a job were processed, or those up to the first that the replay cannot pass. The job had this many bytes.
+    /// The results for a job's batches, up to the first batch that the replay rejects. `bytes` is the size of the job.
     Followed { followed: Vec<BatchJudgement>, bytes: usize },
 }
 
 /// The result for one batch.
 #[derive(Debug)]
 pub(crate) enum BatchJudgement {
-    /// It was replayed, or it is not the batch that was attested.
+    /// An already attested batch was replayed. An error means that the record differs from the attested batch.
     Replayed(Result<Frontier, (Verdict, Box<BatchRecord>)>),
-    /// It was judged.
+    /// A new batch was checked and has a verdict.
     Judged(Box<Judged>),
-    /// It was judged, but cannot be attested yet, for this reason. The next restore tries again.
+    /// The batch was checked, but cannot be attested yet for the given reason. The next restore retries.
     Held(String),
 }
 
@@ -101,22 +104,22 @@ impl BatchJudgement {
     }
 }
 
-/// A batch that was judged.
+/// The result of checking one batch: its verdict, and the data needed to attest it.
 #[derive(Debug, Clone)]
 pub(crate) struct Judged {
     pub(crate) head: Head,
     pub(crate) before: Frontier,
     pub(crate) after: Frontier,
-    /// `None` if the record could not be read.
+    /// The digest of the batch's evidence; `None` if the record could not be decoded.
     pub(crate) evidence: Option<Hash>,
     pub(crate) verdict: Verdict,
     pub(crate) statistics: ProofStatistics,
     pub(crate) patterns: BTreeSet<Hash>,
-    /// The record, if the replay could not pass it.
+    /// The batch's record, if the replay rejected it.
     pub(crate) refused: Option<Box<BatchRecord>>,
 }
 
-/// Consecutive batches, read and with their signatures verified.
+/// Consecutive batch records, each with its decoded claims and the result of signature verification.
 type ScreenedBatches = Vec<(BatchRecord, Result<Screened, TestimonyFault>)>;
 
 /// A worker's results for the chunks of a batch.
@@ -136,26 +139,28 @@ struct Judge {
     entropy: Arc<dyn Entropy>,
     /// Whether statistics include durations.
     timed: bool,
-    /// Whether the replay could not pass a batch, or a batch is held. Later jobs are then skipped until the next restore.
+    /// Whether the replay rejected a batch or deferred its attestation. Later jobs are then skipped until the next
+    /// restore.
     refused: bool,
-    /// The run judged after the last attestation that the thread knows of. A new session need not have it judged again.
+    /// The results of the batches checked since the last known attestation, cached so that a new session need not check
+    /// them again.
     unattested: VecDeque<Judged>,
     transactions_since_copy: u64,
-    /// The batch at which the last copy was due.
+    /// The batch at which the last checkpoint was due.
     copied_batch: u64,
-    /// The log time of that batch.
+    /// The log time at which the last checkpoint was due.
     copied_at: LogTime,
-    /// The replay's count of moves to its archive at that time.
+    /// The replay's archive move count when the last checkpoint was due.
     copied_moves: u64,
     /// The last attested batch that the thread knows of.
     attested: u64,
     /// The checkpoints that the replay was loaded from or has written, in ascending order. Batch 0 stands for the empty ledger.
     saved: Vec<u64>,
-    /// The bug that was injected into the thread that started this one.
+    /// The injected bug that was active on the thread that spawned the checker, if any.
     flaw: Option<Flaw>,
 }
 
-/// Starts the thread. It ends once all senders of jobs are dropped, and then writes its files.
+/// Starts the checker thread. Once all job senders are dropped, the thread saves a checkpoint and exits.
 pub(crate) fn start(
     options: &AttesterOptions,
     dependencies: &AttesterDependencies,
@@ -202,10 +207,10 @@ pub(crate) fn start(
     Ok(jobs)
 }
 
-/// Passes jobs on to the thread, and blocks until each is done.
+/// Forwards jobs to the checker thread and blocks until each is done. Used by simulations.
 struct BlockingRelay {
     jobs: Option<mpsc::Sender<JudgeRequest>>,
-    /// Never receives anything: it closes when the thread has ended.
+    /// A channel that carries no messages, and closes when the checker thread exits.
     end: std_mpsc::Receiver<()>,
 }
 
@@ -229,7 +234,7 @@ impl BlockingRelay {
             };
             // block the whole thread of the runtime, not only this task
             let Some(reply) = block_on(unconstrained(done)) else { return };
-            // the session that asked may be over
+            // The session that sent the job may have ended.
             drop(reply_to.send(reply).await);
         }
     }
@@ -258,7 +263,7 @@ impl Judge {
                 }
                 JudgeRequest::Follow { bytes, attested, .. } => {
                     let followed = self.follow(screened, attested);
-                    // a failing disk says nothing about the ledger, so no verdict leaves the thread
+                    // A local disk failure is no evidence against the ledger, so the verdicts are discarded.
                     match self.replay.as_ref().and_then(Replay::archive_fault) {
                         Some(fault) => {
                             JudgeReply::Failed(format!("{fault}. Check the prover's disk, and start it again"))
@@ -269,7 +274,7 @@ impl Judge {
             };
             self.publish_metrics();
             if let Some(replies) = &replies {
-                // the session that asked may be over
+                // The session that sent the job may have ended.
                 drop(replies.blocking_send(reply));
             }
         }
@@ -302,7 +307,7 @@ impl Judge {
     fn restore(&mut self, at_most: u64, from_scratch: bool) -> JudgeReply {
         self.forget_attested(at_most);
         let known = !from_scratch && self.unattested.front().is_some_and(|first| first.before.batch == at_most);
-        // if the directory cannot be read, `read_copies` reports that
+        // If the directory cannot be read, `load_checkpoint` reports the error.
         let earliest = if from_scratch { self.files.checkpoint_up_to(at_most).unwrap_or(u64::MAX) } else { 0 };
         let is_usable = |replay: &Replay| {
             let Frontier { standing, batch, .. } = *replay.frontier();
@@ -338,7 +343,8 @@ impl Judge {
         self.unattested.drain(..attested_count);
     }
 
-    /// Continues from the newest copy that ends with this batch or an earlier one. Returns the frontiers of it and of later ones.
+    /// Loads the newest checkpoint at or before batch `at_most`. Returns the frontiers of that checkpoint and of all
+    /// later checkpoints.
     fn read_copies(&mut self, at_most: u64) -> io::Result<Vec<Frontier>> {
         let seed = next_u64(&*self.entropy);
         let mut found = self.files.later_frontiers(at_most)?;
@@ -415,7 +421,7 @@ impl Judge {
         Ok(frontier)
     }
 
-    /// Judges a batch by the replay, and hands it to the workers.
+    /// Checks a batch by replaying it, and submits it to the workers for decomposition into patterns.
     fn judge(
         &mut self,
         record: Box<BatchRecord>,
@@ -472,7 +478,7 @@ impl Judge {
             (judged.statistics.solver_us, judged.statistics.total_us) = (0, 0);
         }
         judged.evidence = Some(batch.evidence);
-        // freeing the evidence need not happen in order either
+        // Free the evidence on a worker, to keep that cost off the replay thread.
         self.workers.solve(|| drop(batch));
     }
 
@@ -488,13 +494,13 @@ impl Judge {
         });
     }
 
-    /// Writes a copy if one is due, which is rarely enough that this stays a small part of the work.
+    /// Writes a checkpoint if one is due. The schedule keeps checkpoints a small share of the total work.
     fn checkpoint_if_due(&mut self, record: &BatchRecord) {
         self.transactions_since_copy += u64::try_from(record.records.len()).unwrap_or(u64::MAX);
         let Some(replay) = &self.replay else { return };
         let held = u64::try_from(replay.counts().1).unwrap_or(u64::MAX);
         let retained = replay.first_kept_batch()..record.head.batch;
-        // right after a move to the archive, a copy is at its smallest
+        // A checkpoint is smallest right after history has moved to the archive.
         if std::mem::replace(&mut self.copied_moves, replay.archive_moves()) != replay.archive_moves()
             || self.transactions_since_copy >= held.max(COPY_TRANSACTIONS_MIN)
             || is_stale(self.copied_batch, &retained, replay.forgets())
@@ -531,8 +537,8 @@ impl Judge {
         }
     }
 
-    /// Before the key's first attestation, the ledger does not say where to continue, so the next start has to begin where this
-    /// one did.
+    /// Returns whether a checkpoint may be written now. None is written before the key's first attestation: the ledger
+    /// does not yet record where to resume, so the next start must begin where this one did.
     fn may_checkpoint(&self) -> bool {
         let is_intact =
             |it: &Replay| it.frontier().standing == Standing::BetweenBatches && it.archive_fault().is_none();
@@ -541,8 +547,9 @@ impl Judge {
             && self.saved.iter().filter(|batch| **batch > self.attested).count() < CHECKPOINTS_AHEAD_MAX
     }
 
-    /// Makes sure that the prover can resume from its disk once the replay's last batch is attested. The ledger then prunes the
-    /// evidence before that batch's beginning of history. Returns the reason if the batch must not be attested yet.
+    /// Ensures that the prover can resume from its disk after the replay's last batch is attested, at which point the
+    /// ledger prunes the evidence that had expired by that batch. Returns the reason if the batch must not be attested
+    /// yet.
     fn ensure_resumable(&mut self) -> Result<(), String> {
         let Some(replay) = &self.replay else { return Ok(()) };
         let (batch, newest) = (replay.frontier().batch, self.saved.last().copied().unwrap_or(0));
@@ -575,7 +582,7 @@ impl Judge {
             return Ok(());
         }
         let resume_from = self.saved.iter().copied().rfind(|saved| *saved <= self.attested).unwrap_or(0);
-        // a full disk may need the space first
+        // Delete old checkpoints first, in case the disk is full.
         self.remove_checkpoints(batch, resume_from);
         self.files.save_replay(replay)?;
         self.saved.retain(|saved| (resume_from..batch).contains(saved));
@@ -614,7 +621,7 @@ impl Judge {
     }
 }
 
-/// Verifies the signatures of all batches at once, except those up to `attested`, which are only replayed.
+/// Verifies the signatures of all batches together, except the batches up to `attested_batch`, which are only replayed.
 fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Archive>) -> ScreenedBatches {
     let mut new = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
     let with_result = |record: BatchRecord| {
@@ -631,7 +638,8 @@ fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Arc
     batches.into_iter().map(with_result).collect()
 }
 
-/// Whether a copy is too old for a ledger that remembers these batches, and has forgotten earlier ones or is going to.
+/// Returns whether the checkpoint at `checkpoint_batch` is too old for a ledger that retains the batches in `retained`.
+/// Always false if the ledger has not pruned and is not configured to.
 const fn is_stale(copied_batch: u64, retained: &Range<u64>, forgets: bool) -> bool {
     let age = retained.end.saturating_sub(copied_batch);
     (forgets || retained.start > 1) && age > retained.end.saturating_sub(retained.start) / COPIES_PER_HISTORY
@@ -661,7 +669,7 @@ mod tests {
             assert!(is_stale(0, &(9_100..10_000), forgets));
             assert!(!is_stale(10_000, &(10_000..10_000), forgets));
         }
-        // the same before the ledger forgets for the first time
+        // The rule also applies before the ledger prunes for the first time.
         assert!(is_stale(0, &(1..90_000), true));
         assert!(is_stale(59_999, &(1..90_000), true));
         assert!(!is_stale(60_001, &(1..90_000), true));

@@ -6,25 +6,25 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use checker::attestation::ProofStatistics;
 use ledger::Head;
 
-/// For how many batches the lag is remembered.
+/// The number of recent batches whose attestation lag is retained.
 const LAGS_KEPT: usize = 4_096;
-/// For how many batches the proved head is remembered, to be compared with the nodes' heads.
+/// The number of recent proved heads that are retained for comparison with the nodes' heads.
 const HEADS_KEPT: usize = 4_096;
 
 /// A prover's counters since it started.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AttesterMetrics {
-    /// Whether the ledger's configuration contains its key.
+    /// Whether the ledger's configuration contains this prover's key.
     pub configured: bool,
-    /// Whether its last attempt to reach a node with a quorum failed.
+    /// Whether the prover's last attempt to reach a node with a quorum failed.
     pub is_cut_off: bool,
     /// The newest batch seen on any node.
     pub newest_batch: u64,
-    /// The last batch that was judged.
+    /// The last batch that the prover has checked.
     pub judged_batch: u64,
-    /// The last batch that its attestations in the ledger cover.
+    /// The last batch covered by this prover's attestations in the ledger.
     pub attested_batch: u64,
-    /// Attestations that were ordered.
+    /// The number of attestations that were committed to the log.
     pub attestations: u64,
     /// Batches that were proved.
     pub proved: u64,
@@ -32,11 +32,11 @@ pub struct AttesterMetrics {
     pub refuted: u64,
     /// Batches that could not be decided.
     pub inconclusive: u64,
-    /// The first batch that its key attested as REFUTED, even before this start.
+    /// The first batch that this prover's key attested as REFUTED, including before a restart.
     pub refuted_batch: Option<u64>,
-    /// The first batch that its key attested as INCONCLUSIVE, even before this start.
+    /// The first batch that this prover's key attested as INCONCLUSIVE, including before a restart.
     pub inconclusive_batch: Option<u64>,
-    /// The cost of judging batches.
+    /// Cumulative counters and timings for checking batches.
     pub statistics: ProofStatistics,
     /// Patterns in the cache.
     pub patterns: u64,
@@ -44,13 +44,13 @@ pub struct AttesterMetrics {
     pub solvers_replaced: u64,
     /// Transactions that the replay holds.
     pub replayed_transactions: u64,
-    /// Live outputs that the replay holds.
+    /// The number of unspent outputs that the replay holds.
     pub live_outputs: u64,
     /// Milliseconds from a batch's log time to its attestation: median, 99th percentile and longest of the latest batches.
     pub lag_ms: [f64; 3],
-    /// Nodes that sent something wrong, and what it was.
+    /// The addresses of nodes that served invalid data, each with a description of the fault.
     pub faulty_nodes: BTreeMap<String, String>,
-    /// Why the prover does not continue; `None` while it does.
+    /// The reason why the prover cannot make progress; `None` if it is running normally.
     pub stuck: Option<String>,
 }
 
@@ -59,7 +59,7 @@ struct ProverStateInner {
     metrics: AttesterMetrics,
     lags_ms: VecDeque<u64>,
     heads: BTreeMap<u64, Head>,
-    /// Nodes that did not answer the last request.
+    /// The nodes that did not respond to the last request.
     silent: BTreeSet<String>,
 }
 
@@ -119,7 +119,7 @@ impl ProverState {
         self.lock().heads.get(&batch).copied()
     }
 
-    /// Records that attestations about batches with these log times have just been ordered.
+    /// Records the attestation lag of batches with these log times, whose attestation has just been committed.
     pub(crate) fn record_attested(&self, now_ms: u64, log_times_ms: impl Iterator<Item = u64>) {
         let mut inner = self.lock();
         inner.lags_ms.extend(log_times_ms.map(|log_time| now_ms.saturating_sub(log_time)));
@@ -128,7 +128,8 @@ impl ProverState {
         }
     }
 
-    /// Records that a node sent something wrong. Only the first case is kept. Returns whether this is the first.
+    /// Records that a node served invalid data. Only the first fault of each node is stored. Returns whether this was
+    /// the first.
     pub(crate) fn mark_faulty(&self, node: &str, what: String) -> bool {
         let mut inner = self.lock();
         let new = !inner.metrics.faulty_nodes.contains_key(node);
@@ -136,7 +137,7 @@ impl ProverState {
         new
     }
 
-    /// Records whether a node has answered.
+    /// Records whether a node responded to the last request.
     pub(crate) fn record_reachability(&self, node: &str, answered: bool) {
         let mut inner = self.lock();
         if answered {

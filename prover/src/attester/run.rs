@@ -1,4 +1,4 @@
-//! A run of consecutive batches that were judged, and the attestation about all of them.
+//! Accumulates consecutive checked batches, and builds one attestation that covers all of them.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use ledger::{ClusterId, Hash};
 
 use super::judge::Judged;
 
-/// The most batches in a run: fewer than an attestation may have, so that those still being judged fit, too.
+/// The number of batches at which a run is full. It is below an attestation's limit, to leave room for batches that are
+/// still being checked.
 pub(crate) const BATCHES_MAX: usize = 256;
 /// A run is full once it has this many patterns, of 32 bytes each. Its last batch may exceed that.
 const PATTERNS_MAX: usize = 2_048;
 
-/// Batches that were judged, but not attested yet.
+/// Consecutive batches that have been checked but not yet attested.
 #[derive(Default)]
 pub(crate) struct UnattestedRun {
     batches: Vec<Judged>,
@@ -49,7 +50,8 @@ impl UnattestedRun {
         self.batches.iter().map(|judged| judged.head.log_time.unix_millis()).collect()
     }
 
-    /// The findings to be signed; `None` if there is no batch, or the record of one could not be read.
+    /// Returns the findings to sign, or `None` if the run is empty or contains a batch whose record could not be
+    /// decoded.
     pub(crate) fn findings(self, cluster: ClusterId, predecessor: Hash) -> Option<Findings> {
         let (first, last) = (self.batches.first()?, self.batches.last()?);
         let statement = Statement {
@@ -77,7 +79,8 @@ impl UnattestedRun {
     }
 }
 
-/// Everybody reads attestations, and the words of a verdict may have parties and amounts. Its identifiers are hashes.
+/// Redacts a verdict's description for a private ledger. Attestations are public, and the description may contain
+/// parties and amounts. The ids stay, because they are hashes.
 pub(crate) fn withhold_words(verdict: &mut Verdict) {
     const WITHHELD: &str = "The ledger is private: the prover's log and `seriatim verify ledger` have the details";
     tracing::warn!(%verdict, "these details are omitted from the attestation because the ledger is private");

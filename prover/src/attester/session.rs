@@ -1,4 +1,5 @@
-//! Sessions: each follows the ledger from the last attestation on, until something ends it. Then the next one starts.
+//! The prover's main loop. Each session follows the ledger through one node, starting after the last attestation. When
+//! a session is interrupted, a new one starts.
 
 mod start;
 mod recovery;
@@ -29,20 +30,23 @@ use super::run::{self, UnattestedRun, withhold_words};
 use super::{AttesterDependencies, AttesterOptions, NodeClient};
 use recovery::{Recovery, archive_failed, require_ancestor};
 
-/// How many bytes the judge may have at once, as counted by [`bytes`]. One job may exceed it.
+/// The maximum size of the batches in flight to the checker thread, as estimated by [`estimated_bytes`]. The last job
+/// may exceed the limit.
 const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The size of a job in bytes. While the judge works on one, the next is gathered.
+/// The size in bytes at which a job is closed. The next job is assembled while the checker thread works on the current
+/// one.
 const JOB_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The most jobs and answers that may wait at once.
+/// The maximum number of jobs and responses that may be outstanding at once.
 const REPLIES_MAX: usize = 32;
-/// The bytes that a record counts in addition to its bundle. That is more than it takes, so that all batches fit into an attestation.
+/// The fixed size that is charged for each record in addition to its bundle. It is deliberately an overestimate, so
+/// that all batches in flight fit into one attestation.
 const RECORD_BYTES: usize = 32 * 1024;
 const _: () = assert!(
     run::BATCHES_MAX + (IN_FLIGHT_BYTES_MAX + JOB_BYTES_MAX) / RECORD_BYTES + 1 < checker::attestation::BATCHES_MAX,
     "the batches in flight when a run is full have to fit into its attestation"
 );
-/// How long to wait for more evidence once everything that had arrived was read. It is a part of the time between two
-/// attestations. With many small batches, waking up for each would cost as much as proving it.
+/// How long to wait for more evidence after reading all that had arrived. The wait is a fraction of the attestation
+/// interval. With many small batches, waking up for each would cost as much as proving it.
 const EVIDENCE_LINGER: Duration = Duration::from_millis(100);
 /// The shortest time between the starts of two sessions.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -54,7 +58,8 @@ const GAP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const LAG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the followed node may send nothing while others have newer batches.
 const LAG_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stop waits until everything proved is ordered. Has to be shorter than supervisors wait for a process to end.
+/// How long a shutdown waits for the proved batches to be attested. Must be shorter than the time that supervisors
+/// allow a process to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a session ended.
@@ -69,7 +74,7 @@ enum SessionEnd {
     Blocked(String),
     /// Nothing can be done until the prover is restarted.
     Stuck(String),
-    /// The prover was told to stop, and everything proved is attested.
+    /// A shutdown was requested, and all proved batches are attested.
     Stopped,
 }
 
@@ -83,7 +88,8 @@ impl From<Problem> for SessionEnd {
     }
 }
 
-/// The end of a session whose call has failed at all nodes. A single node of another incarnation is only skipped.
+/// Decides how a session ends after a request has failed at every node. A single node of another incarnation is merely
+/// skipped.
 fn end_after_all_failed(problem: Problem) -> SessionEnd {
     match LedgerMismatch::of(&problem) {
         Some(LedgerMismatch::OtherIncarnation) => SessionEnd::Stuck(format!(
@@ -100,7 +106,7 @@ struct LedgerFollower {
     options: AttesterOptions,
     all: Client,
     nodes: Vec<NodeClient>,
-    /// The index of the node whose evidence is judged.
+    /// The index of the node that currently supplies the evidence.
     current: usize,
     dependencies: AttesterDependencies,
     jobs: mpsc::Sender<JudgeRequest>,
@@ -110,7 +116,7 @@ struct LedgerFollower {
     shared: Arc<ProverState>,
     /// The batch after which the first session started. Later ones start there, too, until the ledger has an attestation.
     first_start_batch: Option<u64>,
-    /// The frontiers of copies from disk whose batches no node has confirmed yet.
+    /// The frontiers of checkpoints on disk whose batches no node has confirmed yet.
     unconfirmed: Vec<Frontier>,
     /// Whether the next session has to start from the best checkpoint, instead of the replay in memory.
     must_reload: bool,
@@ -153,10 +159,10 @@ pub(crate) async fn follow(
     };
     tokio::select! {
         () = follower.run(stop_signal) => {}
-        // what was not ordered in time is proved again after the next start
+        // Batches that were not attested in time are proved again after the next start.
         () = stop_timeout => {}
     }
-    // the thread ends once it has no job left and no sender
+    // The checker thread exits once its queue is empty and all senders are dropped.
     let LedgerFollower { jobs, .. } = follower;
     let (reply_to, mut answers) = mpsc::channel(1);
     drop(jobs.send(JudgeRequest::Restore { at_most: u64::MAX, from_scratch: false, reply_to }).await);
@@ -164,19 +170,19 @@ pub(crate) async fn follow(
     while answers.recv().await.is_some() {}
 }
 
-/// Waits until the prover is told to stop. If nobody is left who could do so, it stops as well.
+/// Waits until a shutdown is requested or the sender of the stop signal is dropped.
 async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-/// The state of the judge, which is ready to continue.
+/// The state of the batch checker after it has been restored for a new session.
 struct RestoredJudge {
     start: Frontier,
-    /// The run that has been judged already, but may not be attested.
+    /// The batches that have already been checked but may not have been attested.
     since: Vec<Judged>,
-    /// Why the batch after that run cannot be attested yet.
+    /// The reason why the batch after `unattested` cannot be attested yet.
     held: Option<String>,
-    /// Receives the judge's answers.
+    /// Receives the batch checker's responses.
     replies: mpsc::Receiver<JudgeReply>,
 }
 
@@ -189,15 +195,15 @@ struct Session {
     evidence: BoxStream<'static, Result<BatchRecord, Problem>>,
     /// The last batch that the node has sent.
     received_batch: u64,
-    /// Since when the node has sent nothing although there are newer batches.
+    /// The time since which the node has sent nothing although other nodes have newer batches.
     lagging_since: Option<Instant>,
     replies: mpsc::Receiver<JudgeReply>,
-    /// How many bytes the judge has been given and has not answered yet.
+    /// The total size of the jobs that the batch checker has not yet responded to.
     in_flight_bytes: usize,
     /// When to look for evidence again.
     next_read_at: Instant,
     run: UnattestedRun,
-    /// The hash of the last attestation, which the next one has to name.
+    /// The hash of the last attestation, which the next attestation must carry as its predecessor.
     last: Hash,
     submission: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
     /// When the next attestation may be submitted.
@@ -276,7 +282,8 @@ impl LedgerFollower {
         let from_scratch = std::mem::take(&mut self.must_reload) || chain.rewind_to.is_some();
         let mut restored = self.restore(at_most, from_scratch).await?;
         if let Some(first) = restored.since.first() {
-            // verdicts are only as good as the node that sent the evidence, so check that this node has the same batch
+            // Cached verdicts depend on the node that sent the evidence, so check that the current node has the same
+            // batch.
             let own = chain.after.is_none_or(|after| after == first.before);
             let batch = restored.start.batch;
             match continuity::check(std::slice::from_ref(&node), &restored.start).await {
@@ -303,10 +310,11 @@ impl LedgerFollower {
         if from_scratch {
             self.recovery.unusable = (start.batch + 1..=best_checkpoint).into();
         }
-        // the chain's own position is far ahead of a gap
+        // After closing a gap, reload from a checkpoint, because the end of the attestation chain is far ahead.
         self.must_reload = chain.backfill_until.is_some();
         self.confirm_copies().await?;
-        // everything that was judged since then and is not in the ledger still has to be attested
+        // Every batch checked since the first session started still has to be attested, unless the ledger already has
+        // its attestation.
         let first_start_batch = *self.first_start_batch.get_or_insert(start.batch);
         let attested = chain.last_batch.unwrap_or(first_start_batch);
         tracing::info!(
@@ -358,12 +366,13 @@ impl LedgerFollower {
         }
     }
 
-    /// Attests the batches before a held one. The next session tells the judge about that, and the judge tries again.
+    /// Attests the batches before a deferred batch, and ends the session. The next session reports that progress to the
+    /// batch checker, which then retries.
     async fn end_before_held_batch(&self, session: &mut Session, why: String) -> SessionEnd {
         self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(why))
     }
 
-    /// Moves the judge to where it has to continue.
+    /// Asks the batch checker to restore its replay to the batch from which the session must continue.
     async fn restore(&mut self, at_most: u64, from_scratch: bool) -> Result<RestoredJudge, SessionEnd> {
         let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
         self.send_job(JudgeRequest::Restore { at_most, from_scratch, reply_to: sender }).await?;
@@ -371,7 +380,7 @@ impl LedgerFollower {
             Some(JudgeReply::Restored { start, found, since, held }) => {
                 self.unconfirmed.extend(found);
                 if std::mem::take(&mut self.recovery.has_read_archive) {
-                    // like a checkpoint, a replay of the wrong archive would make true evidence look false
+                    // Like a wrong checkpoint, a replay of the wrong archive would make valid evidence look invalid.
                     self.unconfirmed.push(start);
                 }
                 Ok(RestoredJudge { start, since, held, replies })
@@ -381,8 +390,9 @@ impl LedgerFollower {
         }
     }
 
-    /// Checks the copies of the replay. A ledger that was restored from a backup may lack batches that a copy contains, and from
-    /// such a copy, true evidence looks false. So nothing is judged until a node has confirmed the last batch of every copy.
+    /// Confirms the prover's checkpoints with the nodes. A ledger that was restored from a backup may be missing
+    /// batches that a checkpoint contains, and such a checkpoint makes valid evidence look invalid. No batch is
+    /// therefore checked until a node has confirmed the last batch of every checkpoint.
     async fn confirm_copies(&mut self) -> Result<(), SessionEnd> {
         let (mut unconfirmed, mut denied) = (Vec::new(), Vec::new());
         for known in &self.unconfirmed {
@@ -466,7 +476,8 @@ impl LedgerFollower {
         }
     }
 
-    /// Ends the session if other nodes have newer batches: the node may still answer, but be cut off from the others.
+    /// Ends the session if the followed node stalls while other nodes have newer batches. The node may still respond
+    /// but be partitioned from the others.
     fn check_lag(&self, session: &mut Session) -> Result<(), SessionEnd> {
         let waits = session.in_flight_bytes < IN_FLIGHT_BYTES_MAX && !session.run.is_full();
         let newest = self.shared.newest_batch();
@@ -483,7 +494,7 @@ impl LedgerFollower {
         )))
     }
 
-    /// Waits for the judge, and has everything attested that it was given.
+    /// Waits for the batch checker's outstanding jobs, then attests all checked batches.
     async fn finish(&mut self, mut session: Session) -> Result<(), SessionEnd> {
         while session.in_flight_bytes > 0 {
             let answer = session.replies.recv().await;
@@ -508,7 +519,7 @@ impl LedgerFollower {
         self.jobs.send(job).await.map_err(|_closed| judge_gone())
     }
 
-    /// Gives the judge the next batch, together with the later ones that have already arrived.
+    /// Sends the batch checker the next batch, together with any later batches that have already arrived.
     async fn send_to_judge(
         &self,
         first: Option<Result<BatchRecord, Problem>>,
@@ -525,13 +536,13 @@ impl LedgerFollower {
         let newest = batches.last().map_or(0, |record| record.head.batch);
         self.shared.update(|it| (it.newest_batch, it.stuck) = (it.newest_batch.max(newest), None));
         (session.received_batch, session.lagging_since) = (newest, None);
-        // count at least this much for a job, so that there is always room for all answers
+        // Charge a minimum size per job, so that the reply channel always has room for all responses.
         let asked = batches.iter().map(bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
         session.in_flight_bytes += asked;
         self.send_job(JudgeRequest::Follow { batches, bytes: asked, attested: session.attested }).await
     }
 
-    /// Handles an answer of the judge.
+    /// Handles a response from the batch checker.
     async fn handle_reply(&mut self, answer: Option<JudgeReply>, session: &mut Session) -> Result<(), SessionEnd> {
         let (followed, bytes) = match answer {
             Some(JudgeReply::Followed { followed, bytes }) => (followed, bytes),
@@ -623,8 +634,8 @@ impl LedgerFollower {
         Ok(())
     }
 
-    /// Saves the record of a batch that the replay accepted but the solver did not prove. The judge has dropped the record by
-    /// then, so it is fetched again.
+    /// Saves the record of a batch that the replay accepted but the solver did not prove. The batch checker has already
+    /// dropped the record, so it is fetched again.
     async fn save_evidence(&self, judged: &Judged, node: &NodeClient) -> Result<(), SessionEnd> {
         let batch = judged.head.batch;
         let fetch = async { node.client.evidence(batch).await?.next().await.transpose() };
@@ -638,7 +649,7 @@ impl LedgerFollower {
         Ok(())
     }
 
-    /// Records that an attestation is in the ledger. The next one has to name it.
+    /// Records that an attestation was committed, which makes it the predecessor of the next attestation.
     fn handle_ordered(&self, attestation: &Attestation, session: &mut Session) {
         session.attested = attestation.findings.statement.last_batch;
         if !session.is_backfill {
@@ -655,13 +666,13 @@ impl LedgerFollower {
         match self.disputes.blame(self.current, record, verdict).await {
             Blame::Node(what) => SessionEnd::Retry(what),
             Blame::Ledger => SessionEnd::Stuck(verdict.to_string()),
-            // this may last, so the batches before it are attested meanwhile
+            // The dispute may stay unresolved for a long time, so attest the earlier batches now.
             Blame::Unknown(what) => self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(what)),
         }
     }
 
-    /// Switches to the next node, because this one is gone or has sent something wrong. Skips nodes that have sent something
-    /// wrong, and prefers those that answer.
+    /// Switches to the next node after the current node has failed or served invalid data. Skips nodes that are marked
+    /// as faulty, and prefers reachable nodes.
     fn switch_node(&mut self) {
         let is = |index: usize, wanted: &dyn Fn(&str) -> bool| {
             self.nodes.get(index).is_some_and(|node| wanted(&node.address))
@@ -678,7 +689,7 @@ impl LedgerFollower {
         SessionEnd::Retry(why.to_owned())
     }
 
-    /// Signs the attestation about a run, and submits it to be ordered.
+    /// Signs an attestation for a run of batches, and submits it to the log.
     fn submit(&self, run: UnattestedRun, session: &Session) -> BoxFuture<'static, Result<Attestation, Problem>> {
         let log_times = run.log_times_ms();
         let (findings, is_archived) = (run.findings(self.options.cluster, session.last), session.is_archived);
@@ -703,7 +714,7 @@ impl LedgerFollower {
     }
 }
 
-/// The index of the next good node after the current one. Prefers good nodes that answer, if there are any.
+/// Returns the index of the next non-faulty node after `current`, preferring nodes that are reachable.
 fn next_node(count: usize, current: usize, good: impl Fn(usize) -> bool, answers: impl Fn(usize) -> bool) -> usize {
     let good: Vec<usize> = (1..=count).map(|step| (current + step) % count).filter(|index| good(*index)).collect();
     good.iter().find(|index| answers(**index)).or(good.first()).copied().unwrap_or(current)
@@ -723,8 +734,9 @@ fn bytes(record: &BatchRecord) -> usize {
     unpacked_bytes(&record.bundle).saturating_add(record.chosen_bytes_about()).saturating_add(RECORD_BYTES)
 }
 
-/// Adds batches that have already arrived, until all of them have `bytes_max` bytes or more. Returns whether no further one has
-/// arrived. An error, or the end of the evidence, is left for the next read, because the batches before it still count.
+/// Appends the batches that have already arrived, until their total size reaches `bytes_max`. Returns `true` if it
+/// stopped because no further batch was ready. An error or the end of the stream is left for the next read, so that the
+/// earlier batches are still processed.
 fn take_ready<T: Send + 'static>(
     evidence: &mut BoxStream<'static, Result<T, Problem>>,
     bytes_max: usize,

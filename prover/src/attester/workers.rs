@@ -1,4 +1,4 @@
-//! The threads that verify signatures and decompose chunks into patterns for the judge.
+//! The worker threads that verify signatures and decompose chunks into patterns for the batch checker.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,23 +9,24 @@ use std::thread::{self, JoinHandle};
 use seams::stages::Stage;
 
 type WorkerJob = Box<dyn FnOnce() + Send>;
-/// `None` stops one thread.
+/// The queued jobs. A `None` entry tells one worker thread to exit.
 type WorkerJobs = VecDeque<Option<WorkerJob>>;
 
-/// With one worker there is no thread, and the judge does everything itself.
+/// A pool of worker threads. If only one worker is configured, no thread is spawned and jobs run on the caller's
+/// thread.
 pub(super) struct Workers {
     queue: Arc<WorkQueue>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// The evidence that a session keeps in flight bounds it.
+/// The workers' job queue. Its length is bounded by the amount of evidence that a session keeps in flight.
 #[derive(Default)]
 struct WorkQueue {
     jobs: Mutex<WorkerJobs>,
     changed: Condvar,
 }
 
-/// The result of a job.
+/// A handle for waiting on the result of a worker's job.
 pub(super) struct PendingWork<T>(mpsc::Receiver<T>);
 
 impl<T> PendingWork<T> {
@@ -45,12 +46,12 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Runs a job after all others.
+    /// Queues a job at the back of the queue.
     pub(super) fn prepare<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
         self.submit(VecDeque::push_back, || Stage::Prepare.measure(job))
     }
 
-    /// Runs a job before all others, because the judge needs its result sooner.
+    /// Queues a job at the front of the queue, because the batch checker needs its result sooner.
     pub(super) fn solve<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> PendingWork<T> {
         self.submit(VecDeque::push_front, || Stage::Proving.measure(job))
     }
@@ -61,7 +62,7 @@ impl Workers {
         job: impl FnOnce() -> T + Send + 'static,
     ) -> PendingWork<T> {
         let (sender, result) = mpsc::sync_channel(1);
-        // after a refuted batch, the judge wants no later result
+        // The send can fail, because the batch checker drops later results after a refuted batch.
         let job: WorkerJob = Box::new(move || drop(sender.send(job())));
         if self.threads.is_empty() {
             job();

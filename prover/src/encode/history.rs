@@ -44,7 +44,7 @@ impl Encoder<'_> {
         DerivedState { committed: self.define(&format!("after_{part}"), &after.committed), ..after }
     }
 
-    /// A state. In a pattern, its writer can be any transaction.
+    /// Encodes an object's state. In a pattern, the writer is symbolic and can be any transaction.
     fn state(&mut self, state: StateNumber) -> Int {
         if state == 0 || self.numbers.is_some() {
             return number(state);

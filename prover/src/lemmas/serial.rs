@@ -53,7 +53,7 @@ struct TrackedObject {
     state: Int,
     before_group: Int,
     derived: DerivedState,
-    /// An earlier member of the group names the object.
+    /// Whether an earlier member of the group accessed the object.
     was_named: Bool,
 }
 

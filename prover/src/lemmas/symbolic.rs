@@ -92,7 +92,8 @@ impl Lemma {
         ExecutionResult { code, stage, index, state }
     }
 
-    /// The result cites a check if it has to, and agrees with the checks that read no object.
+    /// Returns the condition that `result` cites a failing check where one is required, and agrees with the
+    /// transaction's stateless checks.
     pub(super) fn fits_transaction(&mut self, result: &ExecutionResult, transaction: &SymbolicTransaction) -> Bool {
         let [object, check] = [OBJECT, CHECK].map(|sort| self.constant(&format!("{}_cites_{sort}", result.code), sort));
         let cited = [transaction.check(&object, &number(0)), transaction.stateless_check(&check)];
@@ -102,7 +103,8 @@ impl Lemma {
         ])
     }
 
-    /// The result is that of the transaction in this state, or says that it is skipped.
+    /// Returns the condition that `result` is the transaction's result in this state, or says that the transaction is
+    /// skipped.
     pub(super) fn is_result(
         &mut self,
         result: &ExecutionResult,
@@ -154,7 +156,8 @@ impl SymbolicTransaction {
         any(Role::ALL.map(|role| self.has_role(object, role)))
     }
 
-    /// Follows [`Role::writes`], so that the lemmas also cover the code that slices histories.
+    /// Returns the condition that the transaction writes the object. Uses [`Role::writes`], so that the lemmas also
+    /// cover the code that slices histories.
     pub(super) fn writes(&self, object: &Dynamic) -> Bool {
         any(Role::ALL.into_iter().filter(|role| role.writes()).map(|role| self.has_role(object, role)))
     }
@@ -177,7 +180,8 @@ impl SymbolicTransaction {
     }
 }
 
-/// The same code and, for a rejection, the same check and winner.
+/// Returns the condition that two results have the same code and, for a rejection, cite the same check and conflicting
+/// transaction.
 pub(super) fn same_result(one: &ExecutionResult, other: &ExecutionResult) -> Bool {
     let is_rejection = all([one.is_executed(), one.passes().not()]);
     all([

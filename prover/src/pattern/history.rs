@@ -41,11 +41,13 @@ pub struct AccessPattern {
     pub commits: bool,
     /// The transaction is executed, and the previous access belongs to the same group.
     pub continues: bool,
-    /// The object's index compared with the one that the rejection cites. `Less` if it cites none.
+    /// How the object's index compares with the index of the object that the rejection cites. `Less` if no object is
+    /// cited.
     pub rank: Comparison,
     /// The state that the rejection reports for this object, or else 0.
     pub cited: StateNumber,
-    /// The transaction's number as a writer, or 0 if it is not claimed to write the object.
+    /// The number that identifies this transaction among the object's writers, or 0 if it is not claimed to write the
+    /// object.
     pub writer: StateNumber,
     /// The state that the transaction is claimed to have observed.
     pub observed: Option<StateNumber>,
@@ -104,7 +106,7 @@ impl HistoryPattern {
     }
 }
 
-/// The number of a value in order of first appearance, from 1.
+/// Returns the 1-based index of `value` in `seen`, appending the value if it is new.
 pub(crate) fn number_in<T: PartialEq>(seen: &mut Vec<T>, value: T) -> StateNumber {
     let index = seen.iter().position(|other| *other == value).unwrap_or_else(|| {
         seen.push(value);

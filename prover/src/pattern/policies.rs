@@ -2,7 +2,8 @@
 
 use borsh::BorshSerialize;
 
-/// The most accesses in one [`PolicyOrderPattern`]. Short windows keep the number of distinct patterns small.
+/// The maximum number of accesses in one [`PolicyOrderPattern`]. Short windows keep the number of distinct patterns
+/// small.
 pub const WINDOW_ACCESSES_MAX: usize = 4;
 
 /// A window of consecutive accesses to one party's policy. Policy ids are numbered from 1 in order of appearance, and 0
@@ -27,17 +28,17 @@ pub struct PolicyAccess<Id> {
 /// The keys that signed for one party, and the policies that they have to satisfy.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct QuorumPattern {
-    /// What the keys authorise.
+    /// The action that the signatures authorise.
     pub purpose: SigningPurpose,
     /// The spend, admin and recovery thresholds in force. A quorum that does not exist has none.
     pub current: [Option<u8>; 3],
-    /// The same for the policy that a change introduces.
+    /// The spend, admin and recovery thresholds of the policy that a change proposes.
     pub proposed: [Option<u8>; 3],
     /// The number of keys in each class, over all keys that signed or are in the proposed policy.
     pub keys: Vec<(KeyClass, u32)>,
 }
 
-/// What a set of signatures authorises.
+/// The action that a set of signatures authorises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub enum SigningPurpose {
     /// A transaction that is not a policy change.
@@ -57,9 +58,9 @@ pub enum SigningPurpose {
 pub struct KeyClass {
     /// The key has signed.
     pub signed: bool,
-    /// Whether it is a spend, admin, recovery and read-only key of the policy in force.
+    /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the policy in force.
     pub current: [bool; 4],
-    /// The same for the proposed policy.
+    /// Whether the key has the spend, admin, recovery and read-only role, respectively, in the proposed policy.
     pub proposed: [bool; 4],
 }
 
@@ -78,15 +79,16 @@ pub struct TransitionPattern {
     pub keeps_policy: bool,
     /// The change's policy is in force from this log position, with the id that follows the previous one.
     pub activates_proposed: bool,
-    /// The same for the policy of the recovery that was pending.
+    /// The policy of the pending recovery is in force from this log position, with the id that follows the previous
+    /// policy's id.
     pub activates_pending: bool,
     /// The change's policy is pending, starting at this log time.
     pub awaits_proposed: bool,
     /// The revision increases by one.
     pub counts_revision: bool,
-    /// The change names the last recovery that was started.
+    /// The change refers to the most recently started recovery attempt.
     pub names_last_attempt: bool,
-    /// The change names the recovery after that one.
+    /// The change refers to the next recovery attempt, which has not started yet.
     pub names_next_attempt: bool,
     /// The count of recoveries becomes the number in the change.
     pub records_attempt: bool,
@@ -94,8 +96,10 @@ pub struct TransitionPattern {
     pub resets_attempts: bool,
     /// More than an hour of log time has passed since the previous batch.
     pub leaps: bool,
-    /// Whether the pending recovery is due if the clock advances by all of that time, and if it advances by an hour.
+    /// Whether the pending recovery is due, in two cases: the recovery clock advances by the full time since the
+    /// previous batch, or by one hour.
     pub is_due: [bool; 2],
-    /// In the same two cases, whether the claimed due time is the clock plus the recovery delay.
+    /// Whether the claimed due time equals the recovery clock plus the recovery delay, in two cases: the clock advances
+    /// by the full time since the previous batch, or by one hour.
     pub waits_delay: [bool; 2],
 }

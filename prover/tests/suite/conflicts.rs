@@ -100,8 +100,8 @@ impl Conflict {
         Self { pair, valid, falsified: liar::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
     }
 
-    /// The transactions between the pair are expired copies of the last. They lengthen the history that the pair shares, so that
-    /// it is divided into windows.
+    /// Builds a conflict with `distance` expired duplicates of `last` between the pair. They lengthen the history that
+    /// the pair shares, so that it is divided into windows.
     fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut Testimony)) -> Self {
         let copies = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
         Self::of(

@@ -1,4 +1,4 @@
-//! The ledger, the checker and the solver agree on valid histories at the edges.
+//! Tests that the ledger, the checker and the solver agree on valid histories at the protocol's limits.
 
 use std::collections::BTreeSet;
 

@@ -24,7 +24,7 @@ fn text(obligations: &[SmtFile]) -> String {
     })
 }
 
-/// The program's answers, one for each obligation. `None` if the program is not installed.
+/// Runs an external solver and returns its result for each obligation, or `None` if the solver is not installed.
 fn run_solver(program: &str, arguments: &[&str], text: &str) -> Option<Vec<String>> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());

@@ -1,4 +1,4 @@
-//! The dependency graph of the test scene.
+//! Tests the dependency graph of the sample history.
 
 use ledger::dependency::ConflictKind;
 use prover::graph::Graph;

@@ -38,7 +38,7 @@ fn is_proved(history: &[Batch], transactions_max: usize) -> Result<(), TestCaseE
     Ok(())
 }
 
-/// Number of batches from random histories to judge.
+/// The total number of random batches that the long test proves.
 const BATCHES: usize = 10_000;
 
 #[test]

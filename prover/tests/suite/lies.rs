@@ -1,4 +1,4 @@
-//! Random lies: the solver proves a batch if and only if the naive model accepts it.
+//! Tests with randomly falsified evidence. The solver must prove a batch if and only if the naive model accepts it.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,7 @@ fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
     })
 }
 
-/// Number of random lies to test.
+/// The number of forgeries that the long test generates.
 const LIES: usize = 10_000;
 
 #[test]

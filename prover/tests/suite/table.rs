@@ -1,5 +1,5 @@
-//! Every listed lie that is visible inside a chunk is also refuted by the solver, with the transactions concerned. No
-//! lie is ever attested.
+//! Tests that the solver refutes every catalogued forgery that is visible within a chunk and names the transactions
+//! involved, and that no forgery is ever attested.
 
 use checker::{Invariant, Verdict};
 use prover::{Prover, ProverSettings};

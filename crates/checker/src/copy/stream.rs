@@ -1,8 +1,10 @@
-//! Copies of replays that have an archive. They are written and read in frames, so that their size costs no memory.
+//! Checkpoints of replays that have an archive. They are streamed in frames, so that memory use does not grow with the
+//! archive.
 //!
-//! After [`WHOLE`], each frame is its length (8 bytes, little-endian), its content, and a hash of the previous hash and the
-//! content. The first frame is the state in memory, the next ones are lists of facts, and the last one is empty.
-//! A replay that has archived nothing is written as by [`ReplayCopy::to_bytes`], which release 0.1.0 reads.
+//! After [`COMPLETE_MAGIC`], each frame consists of its length (8 bytes, little-endian), its content, and a hash of the
+//! previous hash and the content. The first frame holds the in-memory state, the following frames hold lists of facts,
+//! and the last frame is empty. A replay that has archived nothing is written with [`ReplayCheckpoint::to_bytes`],
+//! which release 0.1.0 can read.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -14,13 +16,14 @@ use super::{CopyFault, DOMAIN, ReplayCopy};
 use crate::archive::{Archive, Fact, HistoryHorizon};
 use crate::{Frontier, Replay};
 
-/// The first bytes of a copy in frames.
+/// The magic bytes that start a complete, framed checkpoint.
 const WHOLE: &[u8; 16] = b"seriatim copy 2\n";
-/// The first bytes of a [`MemoryCopy`] that needs its archive.
+/// The magic bytes that start an [`InMemoryCheckpoint`] that cannot be restored without its archive.
 const PARTIAL: &[u8; 16] = b"seriatim part 2\n";
 const FRAME_FACTS: usize = 200_000;
 
-/// The part of a replay that is in memory. Together with the archive as it was then, it restores the replay.
+/// A checkpoint of a replay's in-memory state. Restoring the replay also requires the archive's content from the same
+/// point in time.
 #[derive(Debug, Clone)]
 pub struct MemoryCopy {
     copy: ReplayCopy,
@@ -28,7 +31,7 @@ pub struct MemoryCopy {
 }
 
 impl MemoryCopy {
-    /// `None` if the replay is inside a batch.
+    /// Takes a checkpoint of the replay's in-memory state. Returns `None` if the replay is in the middle of a batch.
     #[must_use]
     pub fn of(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
@@ -36,7 +39,7 @@ impl MemoryCopy {
         Some(Self { copy, needs_archive: replay.archive().is_some() })
     }
 
-    /// Whether a part of the past was archived.
+    /// Returns whether part of the history was archived, so that a restore needs the archive.
     #[must_use]
     pub const fn needs_archive(&self) -> bool {
         self.needs_archive
@@ -48,7 +51,8 @@ impl MemoryCopy {
         self.copy.frontier()
     }
 
-    /// Its bytes. If it needs an archive, no program takes them for a whole copy.
+    /// Encodes the checkpoint. If the checkpoint needs an archive, a prefix prevents any reader from mistaking it for a
+    /// complete checkpoint.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let bytes = self.copy.to_bytes();
@@ -58,16 +62,16 @@ impl MemoryCopy {
     /// The inverse of [`Self::to_bytes`].
     ///
     /// # Errors
-    /// If the bytes are anything else.
+    /// The bytes are not a valid in-memory checkpoint.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
         let part = bytes.strip_prefix(PARTIAL);
         Ok(Self { copy: ReplayCopy::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
     }
 
-    /// Restores the replay. The archive has to hold what it held when the copy was made.
+    /// Restores the replay. `archive` must have the content that it had when the checkpoint was taken.
     ///
     /// # Errors
-    /// As [`ReplayCopy::replay`].
+    /// Fails for the same reasons as [`ReplayCheckpoint::restore`].
     pub fn replay(
         &self,
         cluster: ClusterId,
@@ -78,7 +82,7 @@ impl MemoryCopy {
         Ok(self.copy.replay(cluster, seed)?.linked(archive, recent_rows, self.needs_archive))
     }
 
-    /// Writes a whole copy, with the facts of its archive.
+    /// Writes a complete checkpoint, including the facts in `archive`.
     ///
     /// # Errors
     /// If the archive or the writer fails.
@@ -98,7 +102,7 @@ impl MemoryCopy {
     }
 }
 
-/// Writes a whole copy of any replay.
+/// Writes a complete checkpoint of a replay, whether or not the replay has an archive.
 ///
 /// # Errors
 /// If the replay is inside a batch, or its archive or the writer fails.
@@ -110,10 +114,10 @@ pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
     }
 }
 
-/// Reads a whole copy. Its archived facts go to this empty archive.
+/// Reads a complete checkpoint, and loads its archived facts into `archive`, which must be empty.
 ///
 /// # Errors
-/// If the reader or the archive fails, or with a [`CopyFault`] inside.
+/// The reader or the archive fails. If the checkpoint is invalid, the error wraps a [`CopyFault`].
 pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<MemoryCopy> {
     let mut needs_archive = false;
     let copy = parse(source, |facts| {
@@ -164,7 +168,8 @@ impl FrameChain {
     }
 }
 
-/// Reads this many bytes. Memory is taken only for bytes that are there.
+/// Reads exactly `length` bytes. Memory is allocated only as bytes arrive, so a corrupt length cannot cause a huge
+/// allocation.
 fn read_exactly(source: &mut impl Read, length: u64) -> io::Result<Vec<u8>> {
     let (mut limited, mut bytes) = (source.take(length), Vec::new());
     limited.read_to_end(&mut bytes)?;

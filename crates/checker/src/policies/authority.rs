@@ -1,4 +1,5 @@
-//! A second implementation of the rules for signing policies. It compares keys; [`crate::signatures`] verifies that they signed.
+//! The checker's independent implementation of the signing policy rules. This module compares keys;
+//! [`crate::signatures`] verifies the signatures.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -14,7 +15,7 @@ use super::BatchTime;
 /// The permitted recovery delays in milliseconds: one second to 365 days.
 const DELAYS_MS: RangeInclusive<u64> = 1_000..=31_536_000_000;
 
-/// An error describes the broken rule.
+/// The result of checking a policy rule. The error describes the rule that was broken.
 type RuleResult = Result<(), &'static str>;
 
 /// Whether a policy has reachable thresholds and usable keys, and stays within the limits.
@@ -65,7 +66,8 @@ pub(super) fn check_change(current: Option<&PolicyState>, signed: &SignedPolicyC
     }
 }
 
-/// The state after a change, whether or not the change is permitted. `None` if it lacks the state that it modifies.
+/// Returns the policy state after a change, whether or not the change is permitted. Returns `None` if the state that
+/// the change modifies does not exist.
 pub(super) fn next_state(
     current: Option<&PolicyState>,
     change: &PolicyChange,

@@ -1,4 +1,4 @@
-//! One pass over a chunk: applies the serial rule to the outputs that it names, and compares every claim with the result.
+//! Executes one chunk serially against the outputs that it touches, and compares every claim with the result.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -68,13 +68,13 @@ impl TouchedSlots {
     }
 }
 
-/// The result for a member of a unit so far.
+/// The tentative outcome of one member of an atomic group.
 enum MemberProgress {
     Committed { chosen: Vec<OutputId> },
     Rejected(Rejection),
 }
 
-/// The data that undo the tentative effects of a unit.
+/// The changes needed to roll back the tentative effects of an atomic group.
 #[derive(Default)]
 struct Undo {
     fates: Vec<(usize, Fate)>,
@@ -82,7 +82,7 @@ struct Undo {
     settled: Vec<TermsId>,
 }
 
-/// The chunk, with the states of its outputs as the pass has left them.
+/// Executes a chunk's transactions serially, and tracks the current state of each touched output.
 pub(super) struct Pass<'a> {
     chunk: &'a Chunk,
     state: &'a ReplayState,
@@ -121,7 +121,7 @@ impl<'a> Pass<'a> {
         })
     }
 
-    /// Runs the pass. Returns the digest of the live outputs after it, and the terms that settled.
+    /// Executes the chunk. Returns the resulting UTXO set digest and the terms that settled.
     pub(super) fn run(mut self) -> Result<(UnspentDigest, BTreeMap<TermsId, TransactionId>), Finding> {
         for unit in self.chunk.units() {
             self.unit(unit)?;
@@ -169,7 +169,7 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Judges a transaction outside any group. If it fails, it has had no effect, so there is nothing to undo.
+    /// Checks a transaction that executes on its own. A rejected transaction has no effects, so no rollback is needed.
     fn single(&mut self, entry: &Entry) -> Result<(), Finding> {
         let (list, mut undo) = std::mem::take(&mut self.spare);
         let slots = self.slots(entry, list)?;
@@ -187,7 +187,8 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// A failed group with commands cannot be judged without a state: the chunk does not list what they would have consumed.
+    /// Reports a failed atomic group with commands as inconclusive if the replay has only a claimed state, because the
+    /// chunk does not list the outputs that the commands would have consumed.
     fn check_decidable(&self, unit: &Range<usize>) -> Result<(), Finding> {
         let undone = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
         let mut members = unit.clone().map(|place| self.entry(place));
@@ -198,8 +199,9 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Checks that a unit is a complete group, or the rest of one of which some members were sequenced before. In the second
-    /// case, returns the index of the first of those.
+    /// Checks that the entries in `unit` form a complete atomic group, or the remainder of a group whose other members
+    /// were sequenced earlier. In the second case, returns the group index of the first member that was sequenced
+    /// earlier.
     fn barred_by(&self, unit: &Range<usize>) -> Result<Option<u16>, Finding> {
         let first = self.entry(unit.start);
         let Some(group) = first.received.transaction().body.atomic else { return Ok(None) };
@@ -320,7 +322,7 @@ impl<'a> Pass<'a> {
         claims.into_iter().find_map(differs)
     }
 
-    /// The serial rule for one transaction. Either all its effects are applied, or none.
+    /// Executes one transaction. Either all of its effects are applied, or none.
     fn judge(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut Undo) -> Result<Vec<OutputId>, Rejection> {
         if !(entry.received.transaction().body.notes.is_empty() || self.state.may_have_notes()) {
             return Err(Rejection::Malformed {});
@@ -349,7 +351,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// An allocation that is returned too early is reported before one that settles too late.
+    /// Checks the expiry times of consumed allocations. A refund that is too early takes precedence over a settlement
+    /// that is too late.
     fn judge_expiries(&self, movements: &Movements) -> Result<(), Rejection> {
         let log_time = self.chunk.log_time;
         let mut too_late = None;
@@ -389,7 +392,8 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Without a state, the claim that terms had settled or a note was committed before is part of the hypothesis.
+    /// Returns the claimed rejection if it says that the terms had already settled or a note was already committed, and
+    /// the replay has only a claimed state. Such a claim cannot be checked, so it is assumed.
     fn settled_as_claimed(&self, entry: &Entry) -> Option<Rejection> {
         let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
         let body = &entry.received.transaction().body;
@@ -440,7 +444,8 @@ impl<'a> Pass<'a> {
         if let (History::Claimed, RecordedOutcome::Rejected(reason)) = (self.state.history(), &entry.outcome)
             && matches!(reason, Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. })
         {
-            // the chunk lists only what it touches, so the payer's lack of funds is part of the hypothesis
+            // The chunk lists only the outputs that it touches, so the claim of insufficient funds is assumed to be
+            // true.
             return Err(reason.clone());
         }
         if let Some(reason) = self.settled_as_claimed(entry) {
@@ -459,8 +464,8 @@ impl<'a> Pass<'a> {
         Ok(ids)
     }
 
-    /// Applies a command's effects that are not claimed. If a later member makes the group fail, the command has effects until
-    /// then, and other members can observe them.
+    /// Applies the effects of a command that the evidence does not list. If a later member makes the atomic group fail,
+    /// the members in between can still observe these effects.
     fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[Held], undo: &mut Undo) {
         for held in chosen {
             match self.by_id.get(&held.id).copied() {
@@ -594,7 +599,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// The outcomes of a unit's members: all committed, or all rejected.
+/// Returns the outcomes of an atomic group's members, which are either all committed or all rejected.
 fn outcomes(members: Vec<MemberProgress>, count: usize, barred_by: Option<u16>) -> Vec<RecordedOutcome> {
     if let Some(member) = barred_by {
         return vec![RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member }); count];
@@ -632,7 +637,7 @@ fn describe(outcome: &RecordedOutcome) -> String {
     }
 }
 
-/// The winner, input and output that an outcome's evidence names.
+/// Returns the conflicting transaction, the input index and the output that a rejection refers to.
 fn concerned(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option<u16>, Option<OutputId>)> {
     match outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, output, winner }) => {

@@ -1,4 +1,4 @@
-//! How the past leaves memory: it is forgotten when the ledger forgets it, or moved to an archive.
+//! Removes old history from a replay's memory, by pruning it when the ledger does or by moving it to an archive.
 
 use ledger::{Origin, OutputId, Sequence};
 
@@ -9,22 +9,23 @@ use crate::hashing::NameMap;
 use crate::kept::ReplayedHistory;
 
 impl ReplayState {
-    /// Forgets what the ledger has forgotten. The rows of spent outputs are removed only when the number of rows has
-    /// doubled.
+    /// Prunes the history that the ledger has pruned. The rows of spent outputs are physically removed only once the
+    /// number of rows has doubled.
     pub(crate) fn prune_to(&mut self, kept: &ReplayedHistory) {
         self.references_from = kept.first_reference();
         if (kept.first(), kept.first_batch()) == (self.remembered_from, self.remembered_from_batch) {
             return;
         }
         (self.remembered_from, self.remembered_from_batch) = (kept.first(), kept.first_batch());
-        // every ledger started empty, so that head is never forgotten
+        // The root of the empty log is common to every ledger, so it is never pruned.
         self.roots.retain(|size, (_, batch)| *batch >= kept.first_batch() || *size == Sequence::default());
         if self.names.len() > self.rows_after_compaction.saturating_mul(2) {
             self.compact_before(self.remembered_from);
         }
     }
 
-    /// Rebuilds the rows. Transactions before this place keep only their live outputs, and what may happen only once.
+    /// Rebuilds the rows. For transactions before the log position `first`, only unspent outputs and the retained
+    /// records of settled terms and notes survive.
     fn compact_before(&mut self, first: Sequence) {
         let mut winners: Vec<u32> = self.settled.values().copied().collect();
         winners.retain(|row| self.remembered_winner(*row).is_some());
@@ -69,7 +70,7 @@ impl ReplayState {
         self.rows_after_compaction = self.names.len();
     }
 
-    /// Everything in memory that the ledger remembers, except for live outputs.
+    /// Returns all retained in-memory history as facts. Unspent outputs are not included.
     pub(super) fn facts(&self) -> Vec<Fact> {
         let mut facts: Vec<_> =
             self.roots.iter().map(|(size, (root, batch))| Fact::Root(*size, *root, *batch)).collect();
@@ -98,12 +99,12 @@ impl ReplayState {
         self.names.len().saturating_add(self.outputs.len()).saturating_add(self.roots.len())
     }
 
-    /// Moves the past to the archive, between two batches. It waits for at least as many new rows as stayed last time, so
-    /// that the cost of rebuilding them is in proportion to the work.
+    /// Moves history to the archive if enough rows have accumulated. Called between batches. The threshold is at least
+    /// the number of rows that stayed in memory last time, which amortises the cost of rebuilding them.
     pub(crate) fn archive_if_due(&mut self) {
         let is_due =
             |link: &&ArchiveLink| self.rows().saturating_sub(link.live_rows) >= link.recent_rows.max(link.live_rows);
-        // an archive cannot say "unknown"
+        // An archive cannot represent unknown states, so only a complete history is archived.
         let Some(link) = self.archive.as_ref().filter(is_due).filter(|_| self.history == History::Whole) else {
             return;
         };
@@ -127,13 +128,13 @@ impl ReplayState {
         }
     }
 
-    /// The archived fact, if the ledger still remembers it.
+    /// Returns the archived fact for `key`, unless the ledger has pruned it.
     pub(super) fn archived(&self, key: FactKey) -> Option<Fact> {
         let link = self.archive.as_ref().filter(|link| link.moves > 0)?;
         link.checked(link.archive.get(&key))?.filter(|fact| self.horizon().includes(fact))
     }
 
-    /// The state of an output that is neither live nor spent according to memory.
+    /// Looks up the archived state of an output that the in-memory state has as neither unspent nor spent.
     pub(crate) fn archived_fate(&self, origin: &Origin, id: OutputId) -> Fate {
         match self.archived(FactKey::Spent(*origin)) {
             Some(Fact::Spent(_, spent, by, _)) if spent == id => Fate::Spent { by },

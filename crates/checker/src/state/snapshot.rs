@@ -1,4 +1,4 @@
-//! A replay's state as lists, which can be encoded.
+//! A serialisable snapshot of a replay's state.
 
 use std::io::{self, Read, Write};
 
@@ -14,26 +14,27 @@ use crate::policies::ReplayedPolicies;
 /// A state from which a replay can start instead of genesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The frontier at which it was taken.
+    /// The frontier at which the snapshot was taken.
     pub frontier: Frontier,
-    /// The right edge of the Merkle log at that frontier.
+    /// The right edge of the Merkle log at the snapshot's frontier.
     pub log: merkle::MerkleFrontier,
-    /// The live outputs, with the places of their creators.
+    /// The unspent outputs, each with the log position of the transaction that created it.
     pub live: Vec<(Origin, Contract, Sequence)>,
-    /// Consumed outputs with their consumers. Complete if `whole`.
+    /// Spent outputs, each with the transaction that consumed it. The list is complete if `whole` is set.
     pub spent: Vec<(Origin, OutputId, TransactionId)>,
-    /// Transactions with their places. Complete if `whole`. Otherwise at least all that are still valid, because only
-    /// those could be sequenced again. The caller vouches for that.
+    /// Transactions with their log positions. The list is complete if `whole` is set. Otherwise the caller must ensure
+    /// that it has at least all unexpired transactions, because only those could be sequenced again.
     pub sequenced: Vec<(TransactionId, Sequence)>,
     /// Log roots at the ends of batches, each with the last batch that ended there. Complete if `whole`.
     pub roots: Vec<(Sequence, Hash, u64)>,
-    /// The history that the ledger remembers at that frontier.
+    /// The extent of the history that the ledger retains at the snapshot's frontier.
     pub kept: ReplayedHistory,
-    /// Whether nothing of the past is left out. The caller vouches for that.
+    /// Whether the snapshot contains the complete retained history. This is not verified, so the caller must ensure it.
     pub whole: bool,
-    /// The active protocol version at that frontier.
+    /// The active protocol version at the snapshot's frontier.
     pub protocol: Protocol,
-    /// Settled terms and notes with their transactions, as far as the ledger remembers. Those count that `sequenced` has too.
+    /// The retained settled terms and notes, each with its transaction. An entry takes effect only if `sequenced` also
+    /// lists its transaction.
     pub settled: Vec<(TermsId, TransactionId)>,
     /// All signing policies. Required from protocol 11, even if the snapshot is not `whole`.
     pub policies: Option<ReplayedPolicies>,
@@ -53,7 +54,7 @@ impl Snapshot {
             }
         }
         self.settled.sort_unstable();
-        // of two batches that ended at one size, the later one counts
+        // If two batches ended at the same log size, the later batch takes precedence.
         self.roots.sort_unstable_by_key(|(size, _, batch)| (*size, *batch));
     }
 }
@@ -85,8 +86,8 @@ impl BorshDeserialize for Snapshot {
     }
 }
 
-/// Writes nothing for versions before 4, so that programs which know only those versions can read the bytes. They are all read
-/// back as version 1, because the checker treats them alike.
+/// Writes the protocol version, omitting versions before 4 so that binaries that know only those versions can read the
+/// bytes. An omitted version is read back as 1, because the checker treats versions 1 to 3 alike.
 fn write_protocol<W: Write>(protocol: &Protocol, writer: &mut W) -> io::Result<()> {
     if *protocol < Protocol::TERMS_SETTLE_ONCE { Ok(()) } else { protocol.serialize(writer) }
 }
@@ -102,7 +103,7 @@ fn read_protocol<R: Read>(reader: &mut R) -> io::Result<Protocol> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a protocol version below 4 must be omitted"))
 }
 
-/// Writes nothing for an empty list, for the same reason.
+/// Writes the settled terms, omitting an empty list so that older binaries can read the bytes.
 fn write_settled<W: Write>(settled: &Vec<(TermsId, TransactionId)>, writer: &mut W) -> io::Result<()> {
     if settled.is_empty() { Ok(()) } else { settled.serialize(writer) }
 }
@@ -125,7 +126,7 @@ pub enum SnapshotFault {
     /// The log's right edge does not lead to the frontier's log root.
     #[error("the log's right edge does not lead to the frontier's log root")]
     Log,
-    /// The live outputs do not match the frontier's digest.
+    /// The unspent outputs do not match the frontier's UTXO set digest.
     #[error("the live outputs do not sum to the frontier's digest")]
     Digest,
     /// An output is listed twice.

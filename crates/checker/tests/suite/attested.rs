@@ -1,4 +1,4 @@
-//! Attestations: what a signature, a chain and m of n provers prove, and that the evidence decides.
+//! Tests the verification of attestations: signatures, chains, m-of-n agreement, and replay of the evidence.
 
 use checker::attestation::{AttestationFault, Findings, ProofStatistics, Versions, verify_agreement, verify_chain};
 use checker::collect::Testimony;
@@ -23,7 +23,7 @@ fn findings(chunks: &[Chunk], predecessor: Hash) -> Findings {
     }
 }
 
-/// One attestation per batch of the scene, chained.
+/// Builds a chain with one attestation for each batch of the sample history.
 fn chain(scene: &Scene, prover: &str) -> (Vec<Attestation>, Vec<Vec<Chunk>>) {
     let mut predecessor = Attestation::NONE;
     let batches: Vec<Vec<Chunk>> = (0..3).map(|batch| batch_chunks(scene, batch)).collect();

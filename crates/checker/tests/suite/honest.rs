@@ -30,7 +30,7 @@ fn is_accepted(history: &[crate::history::Batch], transactions_max: usize) -> Re
     Ok(())
 }
 
-/// The test judges random histories until they had this many batches.
+/// The total number of random batches that the long test checks.
 const BATCHES: usize = 10_000;
 
 #[test]

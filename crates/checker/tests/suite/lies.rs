@@ -1,4 +1,5 @@
-//! Random lies: a chunk has to be accepted exactly if the naive model does the same as it claims.
+//! Tests with randomly falsified evidence. The checker must accept a chunk if and only if its claims match the naive
+//! model.
 
 use checker::{Finding, Replay, collect};
 use proptest::prelude::*;
@@ -23,7 +24,7 @@ fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Re
     Ok(is_true)
 }
 
-/// The test runs until it has told this many lies.
+/// The number of forgeries that the long test generates.
 const LIES: usize = 10_000;
 
 #[test]
@@ -60,7 +61,8 @@ fn verdict_if_collected(claims: &collect::Testimony, replay: &Replay) -> Result<
     chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| ()))
 }
 
-/// The finding for the same chunks, as if they came from somebody else.
+/// Returns the verdict on a batch's chunks when they are treated as received from another process, so that their hashes
+/// are recomputed.
 fn verdict_if_received(claims: &collect::Testimony, replay: &Replay) -> Result<(), Finding> {
     let (chunks, mut replay) = (collect::chunks(claims, replay), replay.clone());
     chunks.iter().try_for_each(|chunk| replay.accept(chunk).map(|_| ()))

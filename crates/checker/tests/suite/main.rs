@@ -1,4 +1,4 @@
-//! Tests the checker with evidence from the real ledger, true and false.
+//! Tests the checker with genuine and falsified evidence from the real ledger.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use testing::{fixture, history, liar, scene, support};

@@ -1,5 +1,5 @@
-//! Runs the rows of the ledger's own rule tables through the checker. It has to have a rule for every order-free reason, and
-//! to accept what each row does in the order.
+//! Runs the rows of the ledger's rule tables through the checker. The checker must have a rule for every stateless
+//! rejection, and must accept the log that each row produces.
 
 use checker::{collect, rules};
 use ledger::check::LedgerIdentity;
@@ -36,11 +36,13 @@ fn every_row_of_the_ledgers_tables_is_judged_alike() {
     assert!(rejected > 100 && accepted > 200, "{rejected} rejected, {accepted} accepted");
 }
 
-/// Checks that the checker's rules agree with the ledger's wherever the transaction alone decides. Counts the rejections.
+/// Checks that the checker's stateless rules agree with the ledger's. Returns the number of transactions that both
+/// reject.
 fn rejected_by_both(submissions: &[Submitted]) -> usize {
     let mut rejected = 0;
     let verdicts = testing::support::verdicts(submissions);
-    // a late log time, because how long a transaction is valid is judged only in the order
+    // Use the latest possible log time, because the ledger checks the validity period only when it sequences a
+    // transaction.
     let log_time = LogTime::from_unix_millis(u64::MAX);
     let LedgerIdentity { cluster, group } = identity();
     let context = rules::RuleContext { cluster, group, limits: &Limits::V1, log_time };

@@ -1,4 +1,4 @@
-//! Every signature of every transaction in the order is verified, however the evidence reaches the replay.
+//! Tests that every signature of every transaction in the log is verified, however the evidence reaches the replay.
 
 use checker::collect::{self, CHUNK_TRANSACTIONS_MAX};
 use checker::signatures::screen;
@@ -62,7 +62,7 @@ fn named(found: Option<Finding>) -> Option<TransactionId> {
 #[test]
 fn one_forgery_among_thousands_is_found_in_its_own_batch_only() {
     let honest: Vec<Transaction> = (0..4_200).map(|nonce| issue(nonce, "bank")).collect();
-    // in the first and in the last equation
+    // Put the forgery in the first and then in the last verification batch.
     for place in [1, 4_199] {
         let mut transactions = honest.clone();
         transactions[place] = issue(place.try_into().unwrap(), "thief");

@@ -9,7 +9,8 @@ use crate::support::{Submitted, TestLedger, asset, identity, key, party};
 
 const NOW: LogTime = LogTime::from_unix_millis(1_000);
 
-/// An issue with the stamp zero. Issues do not conflict, so only a head constrains their order.
+/// Builds an issuance with a stamp of zero. Issuances do not conflict, so only a signed head constrains their relative
+/// order.
 fn issue(nonce: u64, seen_head: Option<SeenHead>) -> Submitted {
     let (asset, quantity) = (asset("USD"), Quantity::new(1));
     let movements = Movements {
@@ -41,7 +42,7 @@ fn check(batches: &[Vec<&Submitted>], head: SeenHead) -> Result<(), Finding> {
         let effects = ledger.batch(NOW, &submissions);
         assert!(effects.records.iter().all(|it| it.outcome.is_committed() && it.stamp == Sequence::default()));
         let mut testimony = fixture::testimony_of(*ledger.commitments.head(), &effects, &submissions);
-        // as in production evidence
+        // Production evidence has no response stamps.
         testimony.lines.iter_mut().for_each(|line| line.responded = None);
         for chunk in collect::chunks(&testimony, &replay) {
             replay.accept(&chunk)?;

@@ -1,4 +1,5 @@
-//! Every lie in the list is refuted, with the right property and the transactions concerned, although all else fits it.
+//! Tests that every forgery in the catalogue is refuted with the expected invariant and transactions, even though the
+//! rest of the evidence is made consistent with it.
 
 use checker::{Chunk, Finding};
 
@@ -26,7 +27,7 @@ fn every_lie_is_refuted_with_the_transactions_concerned() {
         match first_finding(&(lie.tell)(&scene)) {
             Some(Finding::Refuted(found)) => {
                 let named = |name: &str| {
-                    // a star marks a transaction that the lie replaced, and whose identifier is therefore another one
+                    // An asterisk marks a transaction that the forgery replaced, which therefore has a different id.
                     name.ends_with('*') || found.transactions.iter().any(|named| named.id == scene.id(name))
                 };
                 let first_is_replaced = lie.names.iter().any(|name| name.ends_with('*'));

@@ -32,7 +32,7 @@ impl Extent {
         (self.begin < self.end).then(|| (self.begin, self.end.saturating_sub(1)))
     }
 
-    /// The extent after a batch.
+    /// Returns the extent that results from applying `batch`.
     ///
     /// # Errors
     /// [`StorageFault::OutOfOrder`] for the first entry that does not follow the one before.
@@ -40,7 +40,7 @@ impl Extent {
         batch.ops().iter().try_fold(self, Self::after_op)
     }
 
-    /// The extent after one operation.
+    /// Returns the extent that results from applying `op`.
     ///
     /// # Errors
     /// [`StorageFault::OutOfOrder`] for an entry that does not follow the one before.
@@ -75,7 +75,7 @@ impl Extent {
         Self { begin, end: self.end.max(begin) }
     }
 
-    /// Sixteen bytes: begin and end, big endian.
+    /// Encodes the extent as 16 bytes: `begin` and `end`, both big-endian.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 2 * WORD_BYTES];
@@ -111,7 +111,7 @@ mod tests {
     fn each_operation_moves_the_extent_or_is_refused() {
         let batch = LogBatch::new;
         let table = [
-            // before, batch, after (None: refused)
+            // Columns: initial extent, batch, resulting extent (`None` if the batch is refused).
             (extent(0, 0), batch().put(0, "a").put(1, "b"), Some(extent(0, 2))),
             (extent(0, 0), batch().put(500, "a"), Some(extent(500, 501))),
             (extent(1, 4), batch().put(4, "a"), Some(extent(1, 5))),

@@ -1,15 +1,16 @@
 //! The log in plain files: a writer thread makes each group of queued batches durable with one write and one sync.
 //!
-//! The directory `segments` holds files of fixed size with ascending numbers; only the last one is written. A group
-//! is one frame, so it is atomic. The position of each entry is kept in memory and rebuilt at open by reading the
-//! remaining segments. Each start of the process begins a new segment, whose header says where the previous one
-//! ended; anything after that point is never read again. Segments are removed oldest first, once every entry in them
-//! is purged.
+//! The directory `segments` holds fixed-size files with ascending numbers, of which only the last is written. A group
+//! of batches is one frame, so it is atomic. The position of each entry is indexed in memory, and the index is rebuilt
+//! from the remaining segments when the log is opened. Each start of the process begins a new segment, whose header
+//! records where the previous segment ended; data after that point is never read again. Segments are removed oldest
+//! first, once all their entries are purged.
 //!
-//! Every frame follows one that was synced. A damaged frame with a sound one after it is therefore corruption, and a
-//! fault. A damaged last frame in the last segment is what a crash leaves of a write that was never acknowledged, so
-//! it is ignored. A clean stop ends the segment with an empty frame, so that later damage cannot be mistaken for such
-//! a write. So does every vote before it is acknowledged, because a forgotten vote could be cast twice.
+//! A frame is written only after the previous frame was synced. An invalid frame that is followed by a valid frame is
+//! therefore corruption, and is reported as a fault. An invalid last frame in the last segment is a torn write that was
+//! never acknowledged, so it is ignored. A clean shutdown appends an empty frame, so that later corruption cannot be
+//! mistaken for a torn write. An empty frame also follows every vote before the vote is acknowledged, because a node
+//! that lost its vote could vote twice.
 
 mod file;
 mod frame;
@@ -62,10 +63,10 @@ pub struct LogOptions {
     /// Size of a segment in bytes. Disk space is allocated and freed in this unit. A larger group gets a segment of
     /// its own.
     pub segment_bytes: usize,
-    /// Batches that may wait for the writer. Each holds at least one appender of the caller, so this bounds memory. A
-    /// caller that reaches the bound waits for one sync.
+    /// The maximum number of batches queued for the writer thread, which bounds memory use. A caller that finds the
+    /// queue full waits for one sync.
     pub queue_batches_max: usize,
-    /// Payload bytes at which a group is closed, so that one sync stays short.
+    /// The payload size at which a group commit stops taking more batches, so that each sync stays short.
     pub group_bytes_max: usize,
 }
 
@@ -75,8 +76,8 @@ impl Default for LogOptions {
     }
 }
 
-/// [`LogEngine`] over segment files. Dropping it blocks until the queued batches are written and the writer thread
-/// has ended.
+/// A [`LogEngine`] backed by segment files. Dropping it blocks until the queued batches are written and the writer
+/// thread has exited.
 pub struct SegmentLog {
     shared: Arc<SegmentLogInner>,
     queue: Option<SyncSender<WriteRequest>>,
@@ -109,7 +110,7 @@ struct Segment {
     /// The highest index of an entry in this segment.
     newest: Option<u64>,
     salt: u64,
-    /// The offset after its last durable frame.
+    /// The offset just past the segment's last durable frame.
     end: usize,
 }
 
@@ -134,8 +135,8 @@ impl SegmentLog {
     /// `identity` names the cluster and the node. A directory belongs permanently to the identity that created it.
     ///
     /// # Errors
-    /// The directory is in use, belongs to another node, has an unknown format, or its content is damaged
-    /// or incomplete.
+    /// The directory is in use, belongs to another node or has an unknown format, or its content is corrupt or
+    /// incomplete.
     pub fn open(path: &Path, identity: &[u8], options: LogOptions) -> Result<Self, StorageFault> {
         let (writer, shared) = SegmentWriter::open(path, identity, options)?;
         let (queue, inbox) = mpsc::sync_channel(options.queue_batches_max);
@@ -157,7 +158,7 @@ impl LogEngine for SegmentLog {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
         let (done, outcome) = oneshot::channel();
         if let Some(queue) = &self.queue {
-            // if the writer has ended, it drops `done`, and the future reports that
+            // If the writer thread has exited, the request is dropped and the future resolves to `Stopped`.
             drop(queue.send(WriteRequest { batch, done }));
         }
         outcome.map(|received| received.unwrap_or(Err(StorageFault::Stopped))).boxed()
@@ -193,7 +194,7 @@ impl Drop for SegmentLog {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(writer) = self.writer.take() {
-            // the panic hook has reported a panic of the writer, and every append fails
+            // If the writer thread panicked, the panic hook has already reported it, and every append fails.
             drop(writer.join());
         }
     }
@@ -238,7 +239,8 @@ impl RecordLocation {
 }
 
 impl DurableLog {
-    /// Finds the present records of a range, up to the one with which they reach the byte bound.
+    /// Locates the records in `range` that the log holds. Stops after the record that brings the total payload to
+    /// `bytes_max`.
     fn find(&self, range: Range<u64>, bytes_max: usize) -> Vec<RecordLocation> {
         let (mut found, mut bytes) = (Vec::new(), 0_usize);
         for index in range.start.max(self.extent.begin())..range.end.min(self.extent.end()) {
@@ -334,7 +336,7 @@ impl SegmentWriter {
         self.close();
     }
 
-    /// Makes a group durable with one write and one sync, then answers its requests.
+    /// Makes a group of batches durable with one write and one sync, then responds to each request.
     fn commit(&mut self, group: Vec<WriteRequest>) {
         let (mut extent, mut metrics) = {
             let durable = self.shared.durable();
@@ -371,7 +373,7 @@ impl SegmentWriter {
     ) -> Result<(), StorageFault> {
         let ops = || accepted.iter().flat_map(|(batch, _)| batch.ops());
         let mut records = Vec::new();
-        // only empty batches need no sync: everything before them is already durable
+        // A group of empty batches needs no sync, because all earlier batches are already durable.
         if ops().next().is_some() {
             let length = frame::length_of(ops());
             if !self.active.fits(length) {
@@ -430,7 +432,7 @@ impl SegmentWriter {
         }
     }
 
-    /// After this, corruption of the frames so far cannot be mistaken for an interrupted write.
+    /// Appends an empty frame, so that corruption of the earlier frames cannot be mistaken for an interrupted write.
     fn append_empty_frame(&mut self) -> Result<(), StorageFault> {
         if self.active.fits(frame::HEAD_BYTES) {
             self.active.append(frame::HEAD_BYTES, std::iter::empty()).map(drop)
@@ -440,10 +442,10 @@ impl SegmentWriter {
     }
 }
 
-/// The operations that recovery reads from a group whose write was interrupted by a power cut. `reached` tells for
-/// each sector, by its number within the write, whether it reached the disk. The result must be the whole group or
-/// `None`; anything else is a bug in the log. For simulations, whose disks hold no bytes. `salt` is that of the
-/// segment.
+/// Returns the operations that recovery would read from a group whose write was interrupted by a power cut.
+/// `is_sector_written` takes a sector's index within the write, and returns whether the sector reached the disk. The
+/// result must be the whole group or `None`; anything else is a bug in the log. Used by simulations, whose disks hold
+/// no bytes. `salt` is the segment's salt.
 #[must_use]
 pub fn read_back_torn(ops: &[LogOp], salt: u64, reached: impl Fn(usize) -> bool) -> Option<Vec<LogOp>> {
     let mut content = Vec::new();
@@ -548,8 +550,8 @@ mod tests {
         append(1, "kept", false).unwrap();
         let fault = append(2, "unknown", true).unwrap_err();
         assert!(fault.to_string().contains("syncing the log"), "{fault}");
-        // still refused after the disk accepts syncs again: the data of the failed sync may be lost without any
-        // report
+        // Appends are still refused after the disk recovers, because the data of the failed sync may have been lost
+        // silently.
         assert_eq!(append(2, "refused", false).unwrap_err().to_string(), fault.to_string());
         assert_eq!(shared.durable().extent.bounds(), Some((1, 1)));
         drop((writer, shared));

@@ -4,15 +4,15 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Without debt, each compaction processes as many bytes as the whole database ingests, but at least this many per second. That is
-/// a small multiple of what its own table ingests.
+/// The minimum compaction rate. Without a backlog, each compaction runs at the ingest rate of the whole database, which
+/// is a small multiple of its own table's ingest rate.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// This many surplus sorted runs double the rate.
+/// The compaction rate doubles for every this many surplus sorted runs.
 const RUNS_PER_DOUBLING: u64 = 2;
 /// A compaction pauses after this many bytes, which take about a millisecond.
 const STEP_BYTES: usize = 32 << 10;
 
-/// The pace of one database's compactions. They are not paced until it has ingested twice.
+/// The rate limit for one database's compactions. No limit applies until the database has ingested two bulk writes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CompactionPace(Arc<Mutex<PaceState>>);
 
@@ -23,7 +23,8 @@ struct PaceState {
 }
 
 impl CompactionPace {
-    /// Records a bulk write. `surplus_runs` is the debt of the table whose compaction is furthest behind.
+    /// Records a bulk write. `surplus_runs` is the number of excess sorted runs in the table whose compaction is
+    /// furthest behind.
     pub(crate) fn ingested(&self, directory: &Path, bytes: usize, surplus_runs: u64) {
         let has_free_space = super::has_free_space(directory);
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);

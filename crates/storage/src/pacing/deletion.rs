@@ -18,12 +18,13 @@ use rustix::process::{Resource, getrlimit};
 use seams::stages::Stage;
 
 const EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
-/// The magic numbers of ext4 and XFS. Elsewhere, a handle can do harm: NFS, for example, would keep the file under another name.
+/// The magic numbers of ext4 and XFS. On other file systems, holding a deleted file open can do harm: NFS, for example,
+/// would keep the file under another name.
 const FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0xEF53, 0x5846_5342];
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
-/// Steps grow so that this many of them would free the whole backlog.
+/// The truncation step grows so that the whole backlog would be freed in this many steps.
 const BACKLOG_STEPS: u64 = 1_024;
 
 /// The device and the inode of a file.
@@ -31,7 +32,8 @@ type FileId = (u64, u64);
 
 static FILES: Mutex<HeldFiles> = Mutex::new(HeldFiles::new());
 
-/// While this exists, files that are deleted below its directory are freed gradually. Dropping it frees the rest at once.
+/// A guard that makes deleted files under a directory release their space gradually. Dropping the guard frees the
+/// remaining space at once.
 #[derive(Debug)]
 pub(crate) struct PacedDeletion(PathBuf);
 
@@ -40,7 +42,7 @@ impl PacedDeletion {
         static THREAD: Once = Once::new();
         if rustix::fs::statfs(directory).is_ok_and(|found| FILE_SYSTEMS.contains(&found.f_type)) {
             files().directories.push(directory.to_owned());
-            // without the thread, no file is held
+            // If the thread cannot start, no file is held open, so deletion is simply not paced.
             THREAD.call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run)));
         }
         Self(directory.to_owned())
@@ -104,7 +106,7 @@ impl HeldFiles {
         if deleted.is_empty() {
             return;
         }
-        // counted after the links, because a file without a name cannot be opened again
+        // Handles are counted after the link count is checked, because an unlinked file cannot be opened again.
         let handles = count_handles().unwrap_or_default();
         for (id, bytes) in deleted {
             match handles.get(&id) {
@@ -143,7 +145,7 @@ impl HeldFiles {
         Ok(())
     }
 
-    /// Frees one step. Returns false if there was nothing to free.
+    /// Truncates deleted files by one step. Returns `false` if there was nothing to free.
     fn free_step(&mut self) -> bool {
         let backlog: u64 = self.held.values().filter_map(|held| held.unused_bytes).sum();
         let mut step = STEP_BYTES * backlog.div_ceil(BACKLOG_STEPS * STEP_BYTES);
@@ -175,7 +177,8 @@ fn count_handles() -> io::Result<BTreeMap<FileId, usize>> {
 mod tests {
     use super::*;
 
-    /// Holds one sparse file of this many steps.
+    /// Creates a sparse file of `steps` times `STEP_BYTES`, and returns the `HeldFiles` that hold it open, with its
+    /// path.
     fn holding(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
         let path = root.join("tables/nested/1.sst");
         fs::create_dir_all(root.join("tables/nested"))?;

@@ -1,4 +1,5 @@
-//! Flipped bits in real files are found by scrubbing, do not pass through snapshots, and go away when the store is replaced.
+//! Tests that scrubbing detects flipped bits in real files, that snapshots do not propagate them, and that replacing
+//! the store repairs them.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -22,7 +23,8 @@ fn put(kv: &dyn KvStore, value: &str) {
     kv.sync().unwrap();
 }
 
-/// A store with one SST file. An older release wrote it without a file checksum.
+/// Creates a store with one SST file. If `is_legacy` is set, the file has no file checksum, as if an older release had
+/// written it.
 fn store(volume: &RocksVolume, is_older: bool) -> Arc<dyn KvStore> {
     let kv = volume.open().unwrap();
     if !is_older {
@@ -47,7 +49,7 @@ fn file_in(directory: &Path, part_of_name: &str) -> PathBuf {
         .unwrap()
 }
 
-/// In place, so that hard links share the change. A second call undoes it.
+/// Flips one bit of the existing file, so that hard links share the change. A second call undoes the flip.
 fn flip(path: &Path, offset: u64) {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
@@ -91,7 +93,7 @@ fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
     for is_older in [false, true] {
         let root = tempfile::tempdir().unwrap();
         let kv = store(&volume(root.path(), "a"), is_older);
-        // this gives a file without a checksum its hash
+        // A checkpoint records a hash for a file that has no checksum.
         is_older.then(|| checkpoint(&*kv));
         let table = file_in(&root.path().join("a/ledger-1"), ".sst");
         for offset in (0..table.metadata().unwrap().len()).step_by(13) {
@@ -115,7 +117,7 @@ fn corruption_before_a_snapshot_is_found_and_rejected_even_if_the_manifest_match
         assert_eq!(scrub(&*kv), [DataKind::Tables], "{name}, older: {is_older}");
         let snapshot = checkpoint(&*kv);
         assert!(is_marked_corrupt(&*snapshot) && is_marked_corrupt(&*checkpoint(&*kv)));
-        // an older release hashes whatever it finds
+        // Imitate an older release, which hashes the files without verifying them.
         let rehashed = snapshot.manifest().files().iter().map(|file| {
             FileEntry::new(
                 file.name(),
@@ -227,7 +229,7 @@ fn a_corrupt_vote_is_not_mistaken_for_an_interrupted_write() {
     let options = LogOptions { segment_bytes: 1 << 16, ..LogOptions::default() };
     let log = SegmentLog::open(root.path(), b"node 1", options).unwrap();
     block_on(log.append(LogBatch::new().put_meta(MetaKey::Vote, "ballot"))).unwrap();
-    // the content at a crash, without the frame of a clean stop
+    // Capture the content as a crash would leave it, without the empty frame that marks a clean shutdown.
     let segment = file_in(&root.path().join("segments"), ".segment");
     let mut content = fs::read(&segment).unwrap();
     drop(log);

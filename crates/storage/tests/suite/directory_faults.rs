@@ -98,7 +98,7 @@ fn an_interrupted_creation_is_resumed() {
     for (_, open) in ENGINES {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path(), IDENTITY).unwrap());
-        fs::remove_file(root.path().join("FORMAT")).unwrap(); // written last
+        fs::remove_file(root.path().join("FORMAT")).unwrap(); // `FORMAT` is the last file that creation writes.
         fs::write(root.path().join("FORMAT.partial"), "seri").unwrap();
         drop(open(root.path(), IDENTITY).unwrap());
         assert!(root.path().join("FORMAT").exists());

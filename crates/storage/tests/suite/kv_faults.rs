@@ -1,4 +1,4 @@
-//! The key-value store after interrupted work and with damaged files.
+//! Tests the key-value store after interrupted operations and with corrupt files.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -213,7 +213,7 @@ fn an_interrupted_write_leaves_nothing_on_disk() {
     catch_unwind(AssertUnwindSafe(|| write_large(&kv, &cut))).unwrap_err();
     let survivor = open(&path("cut")).unwrap();
     assert_eq!((large_rows(&survivor), row(&survivor)), (0, Some(Bytes::from_static(b"value"))));
-    // closing the store must not write a part of it to disk either
+    // Closing the store must not flush the partial write to disk either.
     drop(kv);
     copy_directory(&path("store"), &path("closed"));
     let closed = open(&path("closed")).unwrap();
@@ -225,7 +225,7 @@ fn a_store_with_a_part_of_a_write_on_disk_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let (store, cut) = (root.path().join("store"), root.path().join("cut"));
     let kv = with_row(&store, "value");
-    // as when RocksDB recovers from a full disk between two parts, and then power fails
+    // Simulates RocksDB recovering from a full disk between two parts of the write, followed by a power failure.
     let flush_once = |_| {
         if !cut.exists() {
             kv.sync().unwrap();

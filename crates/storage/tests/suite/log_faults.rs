@@ -1,4 +1,4 @@
-//! The log reports damage as a fault that names the location, and never returns wrong data.
+//! Tests that the log reports corruption as a fault that names the location, and never returns wrong data.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use storage::{LogBatch, LogEngine, LogOptions, MetaKey, SegmentLog, StorageFault};
 
-/// The unit in which segments are written. Their header takes the first one.
+/// The block size in which segments are written. A segment's header is in its first block.
 const BLOCK: usize = 4096;
 
 fn open(path: &Path) -> Result<SegmentLog, StorageFault> {
@@ -38,7 +38,7 @@ fn segments(path: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// A copy of the directory, as a crash at this moment would leave it.
+/// Copies the log's directory, which yields the state that a crash would leave now.
 fn crashed(path: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join("segments")).unwrap();
@@ -196,7 +196,7 @@ fn a_misnamed_segment_is_a_fault_but_an_equivalent_one_is_read() {
     let copy = crashed(root.path());
     fs::copy(&segments(other.path())[0], &segments(copy.path())[0]).unwrap();
     let log = open(copy.path()).and_then(|log| content(&log));
-    // the frames are sound and their content is the same, so the exchange cannot be noticed
+    // The substituted segment has valid frames and the same content, so the substitution cannot be detected.
     assert!(log.is_ok_and(|(entries, _)| entries.len() == 9));
 }
 

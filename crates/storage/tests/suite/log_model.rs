@@ -44,7 +44,7 @@ impl LogModel {
     }
 }
 
-/// Most puts follow the last entry; some have a random index.
+/// One step of a random test case. Most generated puts follow the last entry; some have a random index.
 #[derive(Debug, Clone)]
 enum LogStep {
     Append(Vec<(u8, u64)>),

@@ -1,19 +1,20 @@
-//! Given any bytes, the decoders of data from provers have to reject them, or return a value that encodes to the same
-//! bytes. Checking such a value ends, and neither panics nor allocates much more memory than the input takes.
+//! Fuzz targets for the data that provers produce. Each decoder must reject its input, or return a value that encodes
+//! to the same bytes. Checking such a value must terminate, must not panic, and must not allocate much more memory than
+//! the input's size.
 
 use borsh::BorshDeserialize;
 use checker::{Attestation, Chunk, Replay, ReplayCopy, Statement};
 use ledger::ClusterId;
 use ledger::identifier::canonical_bytes;
 
-/// An attestation: none is valid if nobody is trusted.
+/// Checks that a decoded attestation round-trips, and never verifies when no prover is trusted.
 pub fn attestation(bytes: &[u8]) {
     let Ok(attestation) = Attestation::try_from_slice(bytes) else { return };
     assert_eq!(canonical_bytes(&attestation), bytes);
     assert!(attestation.verify_signature(&[]).is_err());
 }
 
-/// A batch's evidence: a replay from the beginning reports a finding, or proves it.
+/// Checks that a decoded evidence chunk round-trips, and that replaying it from genesis does not panic.
 pub fn evidence(bytes: &[u8]) {
     let Ok(chunk) = Chunk::try_from_slice(bytes) else { return };
     assert_eq!(canonical_bytes(&chunk), bytes);
@@ -22,7 +23,8 @@ pub fn evidence(bytes: &[u8]) {
     let _statement = Statement::of(&[chunk]);
 }
 
-/// A replay's copy, and its content without the hash that protects it.
+/// Checks that a decoded prover checkpoint round-trips, with and without its checksum, and that restoring it does not
+/// panic.
 pub fn replay_copy(bytes: &[u8]) {
     if let Ok(copy) = ReplayCopy::from_bytes(bytes) {
         assert_eq!(copy.to_bytes(), bytes);

@@ -12,7 +12,7 @@ use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, Receipt, Rejection, SignedHead, Symbol};
 
-/// A transaction: its encoding is the input, and all functions that need no state work on it.
+/// Checks that a decoded transaction round-trips, and that the stateless functions handle it without panicking.
 pub fn transaction(bytes: &[u8]) {
     let Ok(received) = ReceivedTransaction::decode(bytes) else { return };
     let transaction = received.transaction();
@@ -26,7 +26,7 @@ pub fn transaction(bytes: &[u8]) {
     assert_eq!(effects.changed().count(), effects.consumed.len() + effects.created.len());
 }
 
-/// A bundle, packed or not: writing its parts again gives the same bytes.
+/// Checks that rebuilding a decoded bundle, packed or not, gives the same bytes.
 pub fn bundle(bytes: &[u8]) {
     let Ok(unpacked) = unpack(bytes, &Limits::V1) else { return };
     let bytes = unpacked.as_ref();
@@ -46,14 +46,14 @@ pub fn bundle(bytes: &[u8]) {
     assert_eq!(builder.finish(), bytes);
 }
 
-/// An entry of the log.
+/// Checks that a decoded log entry round-trips.
 pub fn log_entry(bytes: &[u8]) {
     if let Ok(entry) = LogEntry::decode(bytes, Protocol::NEWEST) {
         assert_eq!(entry.encode(), bytes);
     }
 }
 
-/// A receipt: verifying it ends, and never succeeds without a trusted node.
+/// Checks that a decoded receipt round-trips, and never verifies when no node is trusted.
 pub fn receipt(bytes: &[u8]) {
     if let Ok(receipt) = Receipt::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&receipt), bytes);
@@ -61,7 +61,7 @@ pub fn receipt(bytes: &[u8]) {
     }
 }
 
-/// A signed head.
+/// Checks that a decoded signed head round-trips, and has no signers when no node is trusted.
 pub fn signed_head(bytes: &[u8]) {
     if let Ok(head) = SignedHead::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&head), bytes);
@@ -69,7 +69,7 @@ pub fn signed_head(bytes: &[u8]) {
     }
 }
 
-/// A verdict bitmap: it encodes nothing besides the verdicts.
+/// Checks that a decoded verdict bitmap can be rebuilt, byte for byte, from its verdicts alone.
 pub fn verdict_bitmap(bytes: &[u8]) {
     if let Ok(bitmap) = VerdictBitmap::try_from_slice(bytes) {
         let verdicts: Vec<bool> = (0..bitmap.len()).filter_map(|index| bitmap.passed(index)).collect();
@@ -92,7 +92,7 @@ pub fn rejection(bytes: &[u8]) {
     }
 }
 
-/// A symbol, as text and as bytes: both forms accept the same symbols.
+/// Checks that the text and binary forms of a symbol round-trip and accept the same symbols.
 pub fn symbol(bytes: &[u8]) {
     if let Ok(symbol) = Symbol::try_from_slice(bytes) {
         assert_eq!(canonical_bytes(&symbol), bytes);

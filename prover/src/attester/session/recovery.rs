@@ -1,4 +1,5 @@
-//! Finds a way to a batch whose history the nodes have pruned: through another prover's checkpoint, or through the archive.
+//! Lets a prover resume at a batch whose earlier history the nodes have pruned, using another prover's checkpoint or
+//! the archive.
 //!
 //! A prover uses this after it has lost its disk, after it has fallen behind pruning, and to close a gap in the ledger's proofs.
 
@@ -27,16 +28,18 @@ const GAP_RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_
 /// How long the archive may take to list its contents. Its own retries last many minutes, during which nothing is attested.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a prover has found out about reaching pruned batches.
+/// The state of a prover's attempts to get past pruned batches.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    /// The ledger's coverage when the session began.
+    /// The ledger's proof coverage when the session began.
     pub(super) coverage: Coverage,
-    /// If several provers have to agree, they should not share their state, so the archive comes before a checkpoint.
+    /// Whether to try the archive before another prover's checkpoint. Set if several provers must agree, because they
+    /// should not share state.
     pub(super) prefers_archive: bool,
-    /// The batch after which the chain continues if it skips nothing. For a successor, its predecessor determines this.
+    /// The batch after which the attestation chain continues if no batch is skipped. For a successor key, the
+    /// predecessor determines this batch.
     pub(super) chain_end: u64,
-    /// The chain continues no earlier than after this batch.
+    /// If set, the attestation chain skips all batches up to and including this one.
     pub(super) skip_to: Option<u64>,
     /// The batches whose checkpoints could not be loaded when the last session began.
     pub(super) unusable: BatchSet,
@@ -44,9 +47,9 @@ pub(super) struct Recovery {
     uses_archive: bool,
     /// Whether the last session read from the archive.
     pub(super) has_read_archive: bool,
-    /// Why the sources failed in the last attempt.
+    /// The error messages from the checkpoint sources and the archive in the last attempt.
     failures: Vec<String>,
-    /// When to try unreachable gaps again, and the pause before that.
+    /// The time of the next attempt to close unreachable gaps, and the current backoff.
     pub(super) gap_retry: Option<(Instant, Duration)>,
 }
 
@@ -169,7 +172,7 @@ impl LedgerFollower {
         Ok(frontier.batch)
     }
 
-    /// The gaps behind this key's chain that it should try to prove now.
+    /// Returns the proof gaps before the end of this key's attestation chain that the prover should try to close now.
     pub(super) fn closable_gaps(&self, coverage: &Coverage) -> BatchSet {
         let own = coverage.proved_by.get(&self.options.key.party()).and_then(BatchSet::last);
         if self.shared.batch_before_gap().is_some()
@@ -200,18 +203,20 @@ impl LedgerFollower {
         Ok(None)
     }
 
-    /// Lets the prover attest new batches for a while, so that a gap that it cannot close does not stop it.
+    /// Backs off from closing gaps, so that a gap that cannot be closed does not keep the prover from attesting new
+    /// batches.
     pub(super) fn postpone_backfill(&mut self) {
         let pause = self.recovery.gap_retry.map_or(GAP_RETRY.0, |(_, pause)| GAP_RETRY.1.min(2 * pause));
         self.recovery.gap_retry = Some((Instant::now() + pause, pause));
     }
 
-    /// The archived batches from this one on, if the prover has chosen the archive and it has this batch.
+    /// Streams the archived batches starting at `first`, if the prover has chosen to use the archive and the archive
+    /// has that batch.
     pub(super) async fn archived_evidence(&mut self, first: u64) -> Result<Option<ArchivedEvidence>, SessionEnd> {
         let Some(archive) = self.dependencies.archive.clone().filter(|_| self.recovery.uses_archive) else {
             return Ok(None);
         };
-        // after a failure, the choice is made again
+        // Reset the flag, so that the source is chosen again after a failure.
         (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
         let end = self.archived_batches(&*archive).await.map_err(|why| archive_failed(&why))?.first_missing(first);
         Ok((first < end).then(|| (records(archive, first), end - 1)))

@@ -11,11 +11,11 @@ use super::{LedgerFollower, SessionEnd, end_after_all_failed};
 
 /// Where the prover's chain of attestations continues.
 pub(super) struct Chain {
-    /// The hash that the next attestation has to name.
+    /// The hash that the next attestation must carry as its predecessor.
     pub(super) last: Hash,
     /// The batch before the next attestation; `None` if the chain begins wherever the replay does.
     pub(super) last_batch: Option<u64>,
-    /// The frontier after that batch, if it was proved.
+    /// The frontier after `last_batch`, if that batch was proved.
     pub(super) after: Option<Frontier>,
     /// A batch that the replay has to return to, because the next one is unproved.
     pub(super) rewind_to: Option<u64>,
@@ -135,7 +135,7 @@ impl LedgerFollower {
         Ok(Chain { last_batch: Some(last_batch), ..Chain::NEW })
     }
 
-    /// A key without a predecessor starts at its newest checkpoint that skips no unproved batch.
+    /// Chooses the start for a key without a predecessor: the newest checkpoint that skips no unproved batch.
     async fn new_chain(&mut self, status: &ProofStatus) -> Result<Chain, SessionEnd> {
         let newest = self.checkpoint_up_to(u64::MAX)?;
         if self.first_start_batch.is_some() || newest == 0 || status.attestations == 0 {

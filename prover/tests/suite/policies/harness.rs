@@ -60,7 +60,7 @@ pub(super) fn signatures(keys: &[usize], message: &[u8; 48]) -> KeySignatures {
     keys.iter().map(|number| (public(*number), sign(*number))).collect()
 }
 
-/// Without a policy id, the founding key signs instead of `keys`.
+/// Builds a party's authorisation of `body`. Without a policy id, the founding key signs instead of `keys`.
 pub(super) fn authorization(body: &Body, party: Party, id: Option<PolicyId>, keys: &[usize]) -> Authorization {
     let Some(id) = id else {
         return Authorization::FoundingKey(ED25519[number_of(&party.into())].sign_transaction(body));

@@ -22,7 +22,7 @@ use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
 use crate::support::key;
 
-/// Few keys, so that roles and successive policies overlap.
+/// The pool of key numbers. It is small, so that roles and successive policies share keys.
 const KEYS: [usize; 6] = [0, 1, 10, 11, 12, 100];
 
 /// Writes authorisations and changes, most of which are valid.

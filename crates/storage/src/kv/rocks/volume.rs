@@ -22,9 +22,9 @@ const QUARANTINE: &str = "quarantine";
 pub struct RocksVolume {
     /// The directory of the store.
     pub path: PathBuf,
-    /// The file of [`KvVolume::read_record`], outside that directory.
+    /// The file that [`KvVolume::read_record`] reads. It is outside the store's directory.
     pub record: PathBuf,
-    /// As for [`RocksKv::open`].
+    /// Identifies the cluster and node that own the store. Passed to [`RocksKv::open`].
     pub identity: Vec<u8>,
     /// The options of the store.
     pub options: KvOptions,
@@ -95,7 +95,8 @@ fn link_tree(from: &Path, to: &Path) -> Result<(), StorageFault> {
     directory::sync(to)
 }
 
-/// Removes a directory if it exists. A crash leaves all of it, or a `.partial` name that the next start removes.
+/// Removes a directory if it exists. A crash leaves either the whole directory or a `.partial` directory that the next
+/// start removes.
 fn remove_atomically(path: &Path) -> Result<(), StorageFault> {
     if !path.exists() {
         return Ok(());

@@ -1,8 +1,8 @@
 //! One segment: a file of fixed size, allocated at once and written from start to end.
 //!
-//! Its first frame, the header, repeats the state of the log at that point, so that older segments can be removed.
-//! Writes start and end at block boundaries, because they bypass the page cache where the file system allows it. If
-//! the last block is not full, the next frame's write includes it again.
+//! A segment's first frame is its header. The header records the state of the log when the segment was created, so that
+//! older segments can be removed. Writes start and end at block boundaries, because they bypass the page cache where
+//! the file system allows it. If the last block is not full, the next write rewrites that block.
 
 use std::{
     fs::{File, OpenOptions},
@@ -42,11 +42,11 @@ const _: () = assert!(BLOCK_BYTES.is_multiple_of(frame::ALIGNMENT), "frames are 
 pub(super) struct Header {
     /// The segment's number. Numbers are consecutive.
     pub(super) number: u64,
-    /// Random start of the markers of this segment's frames; see [`marker`].
+    /// The random value from which the markers of this segment's frames are derived; see [`marker`].
     pub(super) salt: u64,
     /// Offset at which the previous segment ended.
     pub(super) previous_end: u64,
-    /// The indices held, from [`super::Extent::to_bytes`].
+    /// The range of indices that the log held, encoded by [`super::Extent::to_bytes`].
     pub(super) extent: [u8; 16],
     /// Metadata by [`crate::MetaKey::code`], ascending.
     pub(super) meta: Vec<(u8, Vec<u8>)>,
@@ -212,7 +212,7 @@ impl Active {
         let offset = u64::try_from(from).expect("a segment is shorter than 2^64 bytes");
         let content = self.tail.length();
         let mut length = content.next_multiple_of(BLOCK_BYTES);
-        // few large writes would fit into the zeros
+        // Only small writes are extended, because few large writes would fit into the zeroed range.
         if from + length > self.written && length <= WRITE_AHEAD_BYTES / 8 {
             length = WRITE_AHEAD_BYTES.min(self.capacity - from);
         }
@@ -265,7 +265,7 @@ struct Tail {
 }
 
 impl Tail {
-    /// Returns the buffer, with space for `more` bytes and the padding of the last block.
+    /// Returns the buffer, with capacity for `additional` bytes and for the padding of the last block.
     fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
         let needed = (self.length() + more).next_multiple_of(BLOCK_BYTES);
         if self.memory.capacity() < self.from + needed {
@@ -295,7 +295,7 @@ impl Tail {
         blocks
     }
 
-    /// Drops all full blocks and keeps the partial last one. `content` is the number of bytes before padding.
+    /// Discards all full blocks and retains the partial last block. `content_bytes` is the length before padding.
     fn keep_last(&mut self, content: usize) {
         let partial = content % BLOCK_BYTES;
         let begin = self.from + content - partial;

@@ -1,8 +1,8 @@
 //! The format of a segment: a sequence of frames, one for each group of batches that was synced together.
 //!
-//! `marker (8) | length (4) | crc32 over marker, length and operations (4) | operations`, numbers big endian, each
-//! frame at a multiple of eight bytes. The marker is the segment's random salt plus the frame's offset, so neither
-//! leftovers of an earlier use of the disk nor bytes chosen by a client can pass for a frame.
+//! Layout: `marker (8) | length (4) | crc32 over marker, length and operations (4) | operations`. Numbers are
+//! big-endian, and each frame starts at a multiple of eight bytes. The marker is the segment's random salt plus the
+//! frame's offset, so neither stale data on the disk nor bytes chosen by a client can be mistaken for a frame.
 //!
 //! Operations: `1 | length (4) | sealed record` puts an entry, `2 | index (8)` truncates from the index, `3 | index
 //! (8)` purges through the index, `4 | key (1) | length (4) | value` sets metadata.
@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::{LogOp, MetaKey, record};
 
-/// Bytes before the operations.
+/// The size of a frame's header (marker, length and checksum), which precedes the operations.
 pub(super) const HEAD_BYTES: usize = 16;
 /// Frames begin at multiples of this.
 pub(super) const ALIGNMENT: usize = 8;
@@ -101,7 +101,7 @@ fn head(marker: u64, length: usize, operations: &[u8]) -> [u8; HEAD_BYTES] {
     head
 }
 
-/// The range of the operations, if a sound frame with this marker begins at `at`.
+/// Returns the byte range of the operations, if a valid frame with this marker begins at `offset`.
 pub(super) fn find(content: &[u8], at: usize, marker: u64) -> Option<Range<usize>> {
     let stored = content.get(at..)?.first_chunk::<HEAD_BYTES>()?;
     if stored[..8] != marker.to_be_bytes() {
@@ -112,8 +112,8 @@ pub(super) fn find(content: &[u8], at: usize, marker: u64) -> Option<Range<usize
     (head(marker, length, content.get(operations.clone())?) == *stored).then_some(operations)
 }
 
-/// Decodes the operations of a frame. Each put comes with the range of its sealed record in `content`. `None` if the
-/// bytes are not valid operations, which a sound frame never contains.
+/// Decodes the operations of a frame. Each put comes with the range of its sealed record in `content`. Returns `None`
+/// if the operations are malformed, which never happens in a valid frame.
 pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(LogOp, Range<usize>)>> {
     let mut at = operations.start;
     let mut ops = Vec::new();

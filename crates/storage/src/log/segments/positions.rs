@@ -1,8 +1,8 @@
-//! The position of each log entry on disk. Kept in memory: 24 bytes per entry.
+//! An in-memory index of each log entry's position on disk. It takes 24 bytes per entry.
 
 use std::{collections::VecDeque, ops::Range};
 
-/// A sealed record in a segment.
+/// The location of a checksummed record in a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordPosition {
     pub(super) segment: u64,

@@ -10,8 +10,8 @@ use std::thread::{self, JoinHandle};
 use super::SegmentLogInner;
 use crate::directory;
 
-/// A thread that removes segments in the order of the queue. It stops at the first that it cannot remove, because an
-/// open log must have no gaps. Dropping it waits for the remaining ones.
+/// A thread that removes segment files in the sequence in which they were queued. It stops at the first segment that it
+/// cannot remove, because a log must have no gaps. Dropping the reclaimer waits for the queued removals.
 #[derive(Debug)]
 pub(super) struct Reclaimer {
     queue: Option<Sender<PathBuf>>,
@@ -29,7 +29,7 @@ impl Reclaimer {
     /// Removes a segment soon. If the process crashes first, the next purge after the restart removes it.
     pub(super) fn remove(&self, segment: PathBuf) {
         if let Some(queue) = &self.queue {
-            // the thread ends early only after a fault, which has stopped the log
+            // The thread exits early only after a fault, which has already stopped the log.
             drop(queue.send(segment));
         }
     }

@@ -58,8 +58,8 @@ fn restore(durable: &mut DurableLog, found: &ScannedSegment) -> Result<(), Stora
     Ok(())
 }
 
-/// Applies the frames of a segment, up to its end if that is known, otherwise up to the last sound frame. Returns the
-/// offset where it stopped.
+/// Applies the frames of a segment, up to `end` if given, otherwise up to the last valid frame. Returns the offset at
+/// which the replay stopped.
 fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) -> Result<usize, StorageFault> {
     durable.add_segment(&found.header, &found.path, found.begin)?;
     let mut at = found.begin;
@@ -88,7 +88,7 @@ fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) 
     Ok(at)
 }
 
-/// Whether the segment holds a sound frame after the damaged one at `at`.
+/// Returns whether the segment holds a valid frame after the invalid frame at `offset`.
 fn has_sound_frame_after(found: &ScannedSegment, at: usize) -> bool {
     // Most of a segment is usually unused. Zeros cannot begin a frame, because their checksum is not zero.
     let last_used = found.content.chunks(BLOCK_BYTES).rposition(|block| block != &UNUSED_BLOCK[..block.len()]);

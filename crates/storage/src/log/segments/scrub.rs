@@ -10,7 +10,8 @@ use crate::{DataKind, ScrubItem, ScrubStep, StorageFault};
 /// Bytes that one step reads, unless a frame is longer.
 const STEP_BYTES: usize = 1 << 20;
 
-/// One item for each segment. In the active segment, it covers the frames that are durable now.
+/// Returns one scrub item for each segment. The item of the active segment covers the frames that are currently
+/// durable.
 pub(super) fn items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
     let durable = log.durable();
     let items = durable.segments.iter().map(|(&number, segment)| {
