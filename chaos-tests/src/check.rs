@@ -1,14 +1,14 @@
-//! Checks the invariants from outside: from what clients recorded and from the order that the nodes report.
+//! Black-box checks of the invariants, based on the clients' recorded histories and the log that the nodes report.
 //!
 //! ```text
 //! histories ──────────────────┐
 //! order (one node's copy) ────┼─► order: replay by a naive model, places and real time, reads ─► verdicts
 //! the other nodes' copies ────┘   registers: search for any order that explains the answers ────►
 //! ```
-//! Everything but the search runs in linear time. The invariants have the numbers of ARCHITECTURE.md. A check that cannot
-//! decide says so, and that counts as a failure.
+//! All checks except the linearizability search run in linear time. Invariants are numbered as in ARCHITECTURE.md. A
+//! check that cannot reach a verdict reports that it is undecided, which counts as a failure.
 //!
-//! Deliberately absent: clusters, simulated or real, and any use of the ledger's own apply.
+//! This module runs no clusters, simulated or real, and never uses the ledger's own `apply` function.
 
 pub mod pruning;
 pub mod policies;
@@ -34,7 +34,7 @@ use ledger::{Head, Limits, OutcomeRecord};
 
 pub use registers_edn::to_registers_edn;
 
-/// A property that a run must have.
+/// A correctness property that fault tests check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
     /// Invariant 1: no output is consumed twice.
@@ -51,13 +51,13 @@ pub enum Property {
     Acknowledgements,
     /// Invariant 7: a transaction has one outcome.
     OneOutcome,
-    /// Invariant 8: the order respects real time.
+    /// Invariant 8: the log order respects real time.
     RealTime,
-    /// Invariant 9: a group is all or nothing.
+    /// Invariant 9: an atomic group commits completely or not at all.
     Atomicity,
     /// Invariant 10: heads are append-only.
     AppendOnly,
-    /// Invariant 11: an attestation holds of the batch that it names.
+    /// Invariant 11: every attestation matches the batches that it covers.
     Attestations,
     /// Invariant 12: every transaction and policy change in the log satisfies the signing policies at its position.
     Policies,
@@ -65,39 +65,39 @@ pub enum Property {
     GaplessProofs,
     /// Invariant 14: no batch or attestation is missing from both the nodes and the archive.
     WholeRecord,
-    /// Every outcome follows from the transaction's place in the order.
+    /// Every outcome matches serial execution of the transactions in log order.
     Outcomes,
-    /// The order contains only transactions that were submitted and correctly signed.
+    /// The log contains only transactions that were submitted and correctly signed.
     Authority,
-    /// Settings and members are those that enough governors have signed, for that epoch and incarnation.
+    /// The settings and Raft membership were signed by enough governors for the current epoch and incarnation.
     Governors,
-    /// Reads keep the promise of their consistency level.
+    /// Reads satisfy their requested consistency level.
     Reads,
-    /// Each register by itself is linearizable, whatever order the nodes report.
+    /// Each register is linearizable, judged independently of the log that the nodes report.
     Registers,
     /// Log time follows the majority of the nodes' clocks, however wrong a single clock is.
     LogTime,
-    /// Only members take part, each under its own number and on its own disk; other processes are refused.
+    /// Only Raft members participate, each with its own node id and disk. Other processes are refused.
     Identity,
     /// A firm's reference moves money at most once.
     Once,
-    /// What moves is what a firm has written, in the order in which it has written it.
+    /// Funds move exactly as a firm instructed, in the order of its instructions.
     AsWritten,
     /// A response of a desk or the SDK is true at some point during the request.
     TrueAnswers,
-    /// A reader of events or lists gets each once, or is told that it cannot.
+    /// A reader of events or lists receives each item exactly once, or is notified of a gap.
     Delivery,
-    /// Balances are the sum of what was reported.
+    /// Balances equal the sum of the reported movements.
     Balances,
     /// A party learns nothing of transactions that do not concern it.
     Privacy,
     /// After the last fault, every outcome becomes known, and every node agrees and serves.
     Recovery,
-    /// No task ends on its own, unless an injected fault gave it a reason.
+    /// No process or task exits unless an injected fault caused the exit.
     Soundness,
     /// While a fault leaves a healthy majority connected, every client commits within a bound.
     Availability,
-    /// The run did enough for the other checks to be meaningful.
+    /// The run committed enough transactions for the other checks to be meaningful.
     Coverage,
 }
 
@@ -166,7 +166,8 @@ impl Property {
         }
     }
 
-    /// The prefix of messages: the invariant's number if it has one.
+    /// Returns the label that prefixes violation messages: the invariant's number, or a short name for unnumbered
+    /// properties.
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
@@ -210,9 +211,9 @@ impl Property {
 pub struct PropertyViolation {
     /// The property that does not hold.
     pub property: Property,
-    /// Where it fails, with the evidence.
+    /// A description of the violation, with the evidence.
     pub what: String,
-    /// Whether the check could not decide. The run fails in both cases.
+    /// Whether the check was inconclusive rather than finding a definite violation. The run fails in both cases.
     pub is_undecided: bool,
 }
 
@@ -234,12 +235,12 @@ impl fmt::Display for PropertyViolation {
 pub struct OrderedBatch {
     /// The head after this batch.
     pub head: Head,
-    /// The transactions that were ordered with it, in order; none for a change of the configuration.
+    /// The batch's transactions in log order. Empty if the batch is a configuration change.
     pub transactions: Vec<ReceivedTransaction>,
     /// The transactions' outcomes, in the same order.
     pub records: Vec<OutcomeRecord>,
-    /// The configuration change, if it is one. The model uses only those of the kept history and of the protocol's version,
-    /// so `None` is fine for a ledger that has neither.
+    /// The batch's configuration change, if any. The model uses only changes to history retention and the protocol
+    /// version, so `None` is sufficient for a ledger that has neither.
     pub change: Option<ConfigurationChange>,
 }
 
@@ -250,7 +251,7 @@ impl OrderedBatch {
     }
 }
 
-/// The result of the checks: how many things they looked at, and the violations.
+/// The number of checks performed for each property, and the violations found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckResults {
     checked: BTreeMap<Property, u64>,
@@ -258,7 +259,7 @@ pub struct CheckResults {
 }
 
 impl CheckResults {
-    /// Counts things that were checked for a property.
+    /// Adds `count` to the number of checks performed for a property.
     pub fn count_checks(&mut self, property: Property, count: usize) {
         *self.checked.entry(property).or_default() += u64::try_from(count).unwrap_or(u64::MAX);
     }
@@ -281,7 +282,7 @@ impl CheckResults {
             .for_each(|found| found.is_undecided = true);
     }
 
-    /// Whether any violation is certain.
+    /// Returns whether there is a definite violation, as opposed to only undecided checks.
     #[must_use]
     pub fn is_violated(&self) -> bool {
         self.violations.iter().any(|found| !found.is_undecided)
@@ -295,13 +296,13 @@ impl CheckResults {
         self.violations.extend(other.violations);
     }
 
-    /// The violations that were found; empty for a sound run.
+    /// Returns the violations and undecided checks. Empty if the run passed.
     #[must_use]
     pub fn violations(&self) -> &[PropertyViolation] {
         &self.violations
     }
 
-    /// How many things were checked for a property.
+    /// Returns the number of checks performed for a property.
     #[must_use]
     pub fn checked(&self, property: Property) -> u64 {
         self.checked.get(&property).copied().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Seeded randomness: one sequence of choices from one seed.
+//! A deterministic, seeded random number generator.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,18 +12,19 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A sequence of random choices. Clones draw from the same sequence.
+/// A seeded random number generator. Clones draw from the same sequence.
 #[derive(Debug, Clone)]
 pub struct Dice(Arc<Mutex<StdRng>>);
 
 impl Dice {
-    /// A sequence that the seed determines.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }
 
-    /// An independent sequence, seeded by one draw from this one: later draws from either do not affect the other.
+    /// Creates an independent generator, seeded with one value from this generator. Later draws from either do not
+    /// affect the other.
     #[must_use]
     pub fn branch(&self) -> Self {
         Self::new(self.number())
@@ -33,32 +34,33 @@ impl Dice {
         lock(&self.0)
     }
 
-    /// Draws a number from the whole range.
+    /// Returns a uniformly random `u64`.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.random().next_u64()
     }
 
-    /// A number in the range.
+    /// Returns a uniformly random number in `range`.
     #[must_use]
     pub fn between(&self, range: RangeInclusive<u64>) -> u64 {
         self.random().random_range(range)
     }
 
-    /// A duration in the range, in whole milliseconds: the resolution of the runtime's timers.
+    /// Returns a random duration in `range`, in whole milliseconds, which is the resolution of the runtime's timers.
     #[must_use]
     pub fn pause(&self, range: &RangeInclusive<Duration>) -> Duration {
         let millis = |duration: &Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Duration::from_millis(self.between(millis(range.start())..=millis(range.end())))
     }
 
-    /// True with this probability, in thousandths.
+    /// Returns `true` with a probability of `per_mille` in 1,000.
     #[must_use]
     pub fn chance(&self, per_mille: u32) -> bool {
         per_mille > 0 && self.random().random_ratio(per_mille.min(1000), 1000)
     }
 
-    /// One of the items; `None` if there are none. Always draws exactly once, so the sequence does not depend on their number.
+    /// Returns a random item, or `None` if the slice is empty. Always draws exactly once, so that later draws do not
+    /// depend on the slice's length.
     #[must_use]
     pub fn pick<'a, T>(&self, items: &'a [T]) -> Option<&'a T> {
         let drawn = self.number();
@@ -66,7 +68,7 @@ impl Dice {
         items.get(usize::try_from(drawn % count).ok()?)
     }
 
-    /// A 32-byte seed, for keys.
+    /// Returns 32 random bytes for seeding a key.
     #[must_use]
     pub fn key_seed(&self) -> [u8; 32] {
         let mut seed = [0; 32];

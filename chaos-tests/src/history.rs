@@ -1,9 +1,10 @@
-//! The calls of all clients and their answers, with the times of both: all that the checks know of a run from outside.
+//! The history of a run: every client request and response, with timestamps. This is the checks' external view of the
+//! cluster.
 //!
 //! Simulated and real clusters produce the same kind of history. Times count from the start of the run, on one clock that
 //! all clients share.
 //!
-//! Deliberately absent: the nodes' own view.
+//! A history records nothing about the nodes' internal state.
 
 pub(crate) mod export;
 pub mod sdk;
@@ -23,15 +24,15 @@ pub use export::{to_edn, to_json_lines, write};
 pub struct Operation {
     /// The client that made the call.
     pub client: u64,
-    /// When it was first sent.
+    /// When the request was first sent.
     pub invoked: Duration,
-    /// When all of its answers were known; `None` until then.
+    /// When the last of the call's responses arrived, or `None` while any is outstanding.
     pub answered: Option<Duration>,
-    /// The request and its answers.
+    /// The request and its responses.
     pub call: ClientCall,
 }
 
-/// A request of a client, with what is known of its answer.
+/// A client's request, with the responses received so far.
 #[derive(Debug, Clone)]
 pub enum ClientCall {
     /// One transaction, or an atomic group.
@@ -40,7 +41,7 @@ pub enum ClientCall {
         members: Vec<Bytes>,
         /// The transactions' identifiers.
         ids: Vec<TransactionId>,
-        /// The known answer for each transaction.
+        /// The reported outcome of each transaction, or `None` where it is still unknown.
         answers: Vec<Option<ReportedOutcome>>,
     },
     /// A read of a party's holdings.
@@ -49,47 +50,48 @@ pub enum ClientCall {
         party: Party,
         /// The consistency that was requested.
         level: Level,
-        /// The result, once there is an answer.
+        /// The result of the read, once the response has arrived.
         found: Option<ReadResult>,
     },
 }
 
-/// The answer to a read.
+/// The response to a read of a party's holdings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadResult {
-    /// The head that the answer reflects.
+    /// The ledger head at which the read was served.
     pub head: Head,
-    /// The live outputs.
+    /// The ids of the party's unspent outputs.
     pub outputs: BTreeSet<OutputId>,
     /// Whether `outputs` is complete; otherwise it is the first page.
     pub complete: bool,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
-    /// Any state that the ledger had before the answer.
+    /// The read may reflect any state that the ledger had before the response.
     Local,
-    /// A state with at least this many transactions.
+    /// The read must reflect at least this many transactions.
     AtLeast(Sequence),
-    /// A state that includes everything that was answered before the read began.
+    /// The read must reflect every operation that completed before it began.
     Linearizable,
 }
 
-/// The answer about one transaction. A client without an answer does not know the outcome.
+/// The definite outcome of a transaction, as reported to a client. There is no variant for an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReportedOutcome {
-    /// It has a place in the order and an outcome.
+    /// The transaction has a log position and an outcome.
     Sequenced(OutcomeRecord),
-    /// It was rejected before ordering, for good.
+    /// The transaction was permanently rejected before being sequenced.
     Refused(Rejection),
-    /// No node accepted it, so it had no effect.
+    /// No node accepted the transaction, so it had no effect.
     NotTaken,
 }
 
 impl ReportedOutcome {
-    /// The answer that an outcome of the client library stands for; `None` if the transaction's fate is unknown. After an
-    /// attempt that was abandoned half-way, the refusal of a later attempt proves nothing: the first may still take effect.
+    /// Converts an outcome from the client library, or returns `None` if the transaction's outcome is unknown. If an
+    /// earlier attempt was abandoned, a refusal also counts as unknown, because the earlier attempt may still take
+    /// effect.
     #[must_use]
     pub fn of_outcome(outcome: &Outcome, was_abandoned: bool) -> Option<Self> {
         match outcome {
@@ -102,7 +104,7 @@ impl ReportedOutcome {
         }
     }
 
-    /// The transaction's place and outcome, if it was ordered.
+    /// Returns the transaction's log position and outcome, if it was sequenced.
     #[must_use]
     pub const fn record(&self) -> Option<&OutcomeRecord> {
         match self {
@@ -111,7 +113,8 @@ impl ReportedOutcome {
         }
     }
 
-    /// Whether both report the same outcome. The limit that `ValidityTooLong` quotes advances with log time.
+    /// Returns whether two reports are the same outcome. Ignores the limit in `ValidityTooLong`, which advances with
+    /// log time.
     fn agrees_with(&self, other: &Self) -> bool {
         self == other || [self, other].iter().all(|it| matches!(it, Self::Refused(Rejection::ValidityTooLong { .. })))
     }
@@ -129,15 +132,15 @@ impl Ticket {
     }
 }
 
-/// A client got two different answers about one transaction.
+/// A client received two different outcomes for one transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{id} was first reported as {first:?} and then as {second:?}")]
 pub struct Contradiction {
-    /// The transaction about which answers disagree.
+    /// The transaction with conflicting outcomes.
     pub id: TransactionId,
-    /// The earlier answer.
+    /// The outcome that was reported first.
     pub first: Box<ReportedOutcome>,
-    /// The later answer.
+    /// The outcome that was reported later.
     pub second: Box<ReportedOutcome>,
 }
 
@@ -148,7 +151,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// All calls, once nothing writes to the journal any more.
+    /// Consumes the journal and returns all recorded calls.
     #[must_use]
     pub fn into_operations(self) -> Vec<Operation> {
         self.operations
@@ -172,11 +175,11 @@ impl Journal {
         Ticket(self.operations.len() - 1)
     }
 
-    /// Records the answers about a submission's members, in order; `None` where there is none. Returns true once every member
-    /// has an answer.
+    /// Records the reported outcomes of a submission's transactions, in order, with `None` for each unknown outcome.
+    /// Returns `true` once every transaction has an outcome.
     ///
     /// # Errors
-    /// If an answer contradicts an earlier one.
+    /// If an outcome contradicts one that was reported earlier.
     pub fn learn(
         &mut self,
         ticket: Ticket,
@@ -206,7 +209,7 @@ impl Journal {
         contradiction.map_or(Ok(all), Err)
     }
 
-    /// Records the answer to a read.
+    /// Records the response to a read.
     pub fn read(&mut self, ticket: Ticket, now: Duration, answer: ReadResult) {
         if let Some(Operation { answered, call: ClientCall::Read { found, .. }, .. }) =
             self.operations.get_mut(ticket.0)
@@ -216,7 +219,7 @@ impl Journal {
         }
     }
 
-    /// Submissions that still lack an answer for at least one member.
+    /// Returns the submissions in which at least one transaction still has an unknown outcome.
     #[must_use]
     pub fn unknown(&self) -> Vec<(Ticket, Vec<Bytes>)> {
         let unknown = self.operations.iter().enumerate().filter(|(_, operation)| operation.answered.is_none());

@@ -1,7 +1,7 @@
 //! Link and disk faults that are generated from independent properties, for the simulator and for real processes.
 //!
-//! The generator knows no scenarios. It draws where a fault applies, and then each property by itself. The checker in
-//! [`crate::check::progress`] computes from the result what the cluster must still do.
+//! The generator has no predefined scenarios. It randomly chooses where a fault applies, and then chooses each property
+//! independently. From the result, [`crate::check::progress`] computes the progress that the cluster must still make.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,7 +21,7 @@ const BYTES_PER_SECOND: [u32; 5] = [2_000, 16_000, 64_000, 64_000, 1_000_000];
 const DELAYS_MS: [u64; 5] = [10, 45, 45, 150, 600];
 const LOSSES_PER_MILLE: [u32; 3] = [10, 100, 400];
 const SYNCS_MS: [u64; 6] = [50, 200, 200, 1_000, 3_000, 12_000];
-/// 455 ms is 70 % of the default election timeout.
+/// The pause lengths to choose from, in milliseconds. 455 ms is 70 % of the default election timeout.
 const PAUSES_MS: [u64; 4] = [100, 455, 455, 2_000];
 
 /// One direction of one connection.
@@ -29,9 +29,9 @@ const PAUSES_MS: [u64; 4] = [100, 455, 455, 2_000];
 pub struct Flow {
     /// The node that opens the connection.
     pub opener: NodeId,
-    /// The node that accepts it.
+    /// The node that accepts the connection.
     pub acceptor: NodeId,
-    /// Which of the connections between the two nodes.
+    /// The traffic class, which identifies one of the connections between the two nodes.
     pub class: TrafficClass,
     /// The direction within the connection.
     pub direction: FlowDirection,
@@ -54,11 +54,11 @@ impl FlowDirection {
 /// The properties of a [`Flow`]. The default has no fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FlowProperties {
-    /// Whether nothing passes, so that the connection cannot be opened.
+    /// Whether all traffic is dropped, so that the connection cannot be opened.
     pub is_blocked: bool,
-    /// The largest message that passes.
+    /// The size of the largest message that is delivered, or `None` for no limit.
     pub message_bytes_max: Option<usize>,
-    /// The bandwidth.
+    /// The bandwidth limit, if any.
     pub bytes_per_second: Option<u32>,
     /// The additional one-way delay.
     pub delay: Duration,
@@ -83,7 +83,7 @@ impl FlowProperties {
         !self.is_blocked && self.message_bytes_max.is_none_or(|max| bytes <= max)
     }
 
-    /// The time for which this many bytes occupy the flow.
+    /// Returns how long it takes to send `bytes` at the flow's bandwidth.
     #[must_use]
     pub fn transmission_time(&self, bytes: usize) -> Duration {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
@@ -103,24 +103,24 @@ impl FlowProperties {
 pub struct NodeProperties {
     /// Whether the node does not run at all.
     pub is_down: bool,
-    /// The time that each sync takes, or zero for the usual time.
+    /// The duration of each disk sync, or zero for the normal duration.
     pub sync: Duration,
     /// The length of the pause that follows each [`PAUSE_INTERVAL`].
     pub pause: Duration,
 }
 
-/// Gives properties to every flow that matches all four lists.
+/// Applies impairments to every flow that matches the rule's openers, acceptors, traffic classes and directions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowRule {
     /// The nodes that open the connections.
     pub openers: Vec<NodeId>,
-    /// The nodes that accept them.
+    /// The nodes that accept the connections.
     pub acceptors: Vec<NodeId>,
-    /// The connections between each pair.
+    /// The traffic classes to which the rule applies.
     pub classes: Vec<TrafficClass>,
     /// The directions within each connection.
     pub directions: Vec<FlowDirection>,
-    /// The properties of these flows.
+    /// The impairments applied to matching flows.
     pub properties: FlowProperties,
 }
 
@@ -151,7 +151,8 @@ pub struct Impairments {
 }
 
 impl Impairments {
-    /// Draws at least one fault. Faults favour the leader and the whole cluster, where they matter most.
+    /// Generates at least one random fault. Faults are biased towards the leader and the whole cluster, where they
+    /// matter most.
     #[must_use]
     pub fn draw(dice: &Dice, voters: &[NodeId], leader: NodeId) -> Self {
         let some_nodes = || match dice.between(0..=9) {

@@ -1,4 +1,4 @@
-//! Faults injected into a cluster, and the checks of how it behaved.
+//! Fault testing: injects faults into a cluster and checks its behaviour.
 //!
 //! ```text
 //! seed ─► sim: whole clusters of the real code in one thread, simulated network, disks, clocks ─┐
@@ -6,10 +6,10 @@
 //! workload (what clients submit) ───────────────────────────────────────────────────────────────┤
 //!                     history (what clients saw) and order (what nodes report) ─► check ─► report
 //! ```
-//! One seed gives one execution, so the simulator finds faults and replays them. The live runner shows that real
-//! processes, sockets and file systems behave as the simulator assumes. The same checks judge both.
+//! The simulator is deterministic, so any failure that it finds can be replayed from its seed. The live runner confirms
+//! that real processes, sockets and file systems behave as the simulator assumes. Both use the same checks.
 //!
-//! Deliberately absent: any use of the ledger's own apply in the checks.
+//! The checks deliberately never use the ledger's own `apply` function.
 
 pub mod dice;
 pub mod impairments;

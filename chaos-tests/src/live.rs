@@ -6,20 +6,21 @@
 //!      ▼                 │ nemesis: signals, links, disks, members, clocks        ▼ of its own, where that is allowed
 //!   journal ───────────► check ◄──────────────────────── order read back from every node
 //! ```
-//! Each process is behind a proxy of the runner, which knows the other end of every connection that it carries. So each link
-//! has its own state in each direction. A cut link carries nothing and closes nothing, as if every packet were lost.
+//! The runner puts a proxy in front of each process, and the proxy identifies the source of every connection. Each link
+//! therefore has its own state in each direction. A cut link delivers no data but keeps connections open, as if every
+//! packet were lost.
 //!
-//! As root, on a Linux with network namespaces, each process has a namespace of its own (`network/namespaces.rs`), and the
-//! address identifies the other end of a connection. The kernel can then cut links too, and pull cables. Elsewhere the
-//! processes share loopback, without any privilege, and the kernel reports which process holds a socket
-//! (`network/loopback.rs`).
+//! When run as root on Linux with network namespaces, each process has its own namespace (`network/namespaces.rs`), and
+//! the IP address identifies the source of a connection. The kernel can then also cut links and simulate unplugged
+//! cables. Otherwise, the processes share the loopback interface, which needs no privileges, and the kernel reports
+//! which process owns a socket (`network/loopback.rs`).
 //!
 //! With namespaces, processes address each other by host name (`name_servers.rs`). Some clients know only the address of a
 //! load balancer (`balancer.rs`).
 //!
-//! `deployment.rs` runs the same clients and checks against a cluster that somebody else has started.
+//! `deployment.rs` runs the same clients and checks against an existing cluster that the runner did not start.
 //!
-//! Deliberately absent: any look inside the nodes. The checks know only the answers to clients.
+//! The checks never inspect the nodes' internal state. They use only the responses that clients receive.
 
 mod process;
 mod network;

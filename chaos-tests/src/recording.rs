@@ -1,5 +1,5 @@
-//! Records the submissions of strategies at the seam between the client library and the nodes. Strategies create their
-//! transactions themselves, so the journal would otherwise not know them.
+//! Records the strategies' submissions at the interface between the client library and the nodes. Strategies build
+//! their own transactions, which would otherwise be missing from the journal.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -12,25 +12,26 @@ use proto::convert::{Answer, SubmissionResult};
 use proto::{Problem, wire};
 use tokio::sync::mpsc;
 
-/// Number of messages that wait between the strategies' pipeline and the node's.
+/// The capacity of the channel that forwards the strategies' requests to the node.
 const MESSAGES_WAITING: usize = 1;
 
-/// Where submissions and their answers are recorded.
+/// Records submissions and the nodes' responses to them.
 pub(crate) trait SubmissionJournal: Debug + Send + Sync + 'static {
-    /// Records a submission, perhaps not for the first time.
+    /// Records a submission, which may be a retry of an earlier one.
     fn sent(&self, members: &[Bytes]);
 
-    /// As [`Self::sent`], but returns false if the run has ended. The submission must then not be sent.
+    /// Records a submission and returns `true`. Returns `false` if the run has ended, in which case the submission must
+    /// not be sent.
     fn admit(&self, members: &[Bytes]) -> bool {
         self.sent(members);
         true
     }
 
-    /// Records a node's answer to one.
+    /// Records a node's response to a submission.
     fn answered(&self, answers: &[Answer]);
 }
 
-/// A node whose submissions and answers are recorded in the journal.
+/// Wraps a node's API to record all submissions and responses in a journal.
 #[derive(Debug)]
 pub(crate) struct RecordingNode {
     pub(crate) node: Arc<dyn LedgerApi>,
@@ -45,7 +46,7 @@ fn admit(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) ->
 
 fn answered(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::SubmitResponse, Problem>) {
     for result in response.iter().flat_map(|response| &response.results) {
-        // after a refusal of the whole submission, an earlier attempt may still have been accepted
+        // a refusal of the whole submission is not recorded, because an earlier attempt may have been accepted
         if let Ok(SubmissionResult { answers: Ok(answers), .. }) = SubmissionResult::try_from(result) {
             journal.answered(&answers);
         }

@@ -1,4 +1,4 @@
-//! The result of a run of a real cluster: figures, a timeline and the verdicts. [`page`] draws it.
+//! The report of a fault test on a real cluster: totals, a timeline and the verdicts. [`render_html`] renders it.
 
 mod availability;
 mod page;
@@ -20,9 +20,10 @@ pub use page::page;
 
 /// Width of a slice of the timeline, in seconds.
 const SLICE_SECONDS: f64 = 0.5;
-/// Longer waits do not count as latency: the client had given up, and sent the same bytes again only later.
+/// The longest response time that counts as latency. A longer time means that the client abandoned the request and
+/// retried it later.
 const ANSWER_MAX: Duration = Duration::from_secs(32);
-/// Number of violations per property that the report spells out.
+/// The maximum number of violations that the report lists for each property.
 const LISTED_MAX: usize = 20;
 
 /// The configuration of a run.
@@ -41,7 +42,7 @@ pub struct RunSettings {
     /// Whether there was a prover.
     #[serde(default)]
     pub prover: bool,
-    /// Number of clients; each waits for its answer before it calls again.
+    /// The number of concurrent clients. Each waits for a response before its next call.
     pub clients: usize,
     /// The workloads of the clients.
     pub workloads: Vec<String>,
@@ -52,7 +53,7 @@ pub struct RunSettings {
     pub skipped: Vec<String>,
 }
 
-/// The network of reports without this field.
+/// Returns the default for reports that have no `network` field.
 fn loopback() -> String {
     "loopback".to_owned()
 }
@@ -62,22 +63,22 @@ fn loopback() -> String {
 pub struct FaultSpan {
     /// The kind of fault.
     pub name: String,
-    /// The processes that it affected, and how it ended.
+    /// A description of the processes that the fault affected, and of how it ended.
     pub detail: String,
-    /// When it began, in seconds since the start of the run.
+    /// When the fault was injected, in seconds since the start of the run.
     pub begin: f64,
-    /// When it was undone, in seconds since the start of the run.
+    /// When the fault was undone, in seconds since the start of the run.
     pub end: f64,
 }
 
-/// A node's own status at one time.
+/// The status that a node reported at one point in time.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodePoint {
     /// Seconds since the start of the run.
     pub at: f64,
-    /// The node's number in the cluster.
+    /// The node id.
     pub node: u64,
-    /// The role if the node is healthy, otherwise its health; "down" if it does not answer.
+    /// The node's Raft role if it is healthy, "down" if it does not respond, and otherwise its health status.
     pub state: String,
     /// The Raft term; 0 without access to the admin API.
     pub term: u64,
@@ -93,24 +94,24 @@ impl NodePoint {
     pub const DOWN: &str = "down";
 }
 
-/// The status of one place in the cluster over time. Several nodes may occupy it, one after another.
+/// The status of one node slot over time. Several nodes may occupy the slot in succession.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeTrack {
-    /// The name of the place.
+    /// The name of the node slot.
     pub name: String,
     /// The statuses, in order of time.
     pub points: Vec<NodePoint>,
 }
 
 impl NodeTrack {
-    /// A track without any status yet.
+    /// Creates an empty timeline.
     #[must_use]
     pub const fn new(name: String) -> Self {
         Self { name, points: Vec::new() }
     }
 }
 
-/// The answers to clients in one slice of time.
+/// The outcomes and latencies that clients observed in one interval of the run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Slice {
     /// When the slice begins, in seconds.
@@ -121,16 +122,16 @@ pub struct Slice {
     pub rejected: u64,
     /// Transactions that were refused before ordering.
     pub refused: u64,
-    /// Median latency in milliseconds, without calls whose client had given up.
+    /// The median latency in milliseconds, excluding abandoned calls.
     pub p50_ms: f64,
-    /// Highest latency in milliseconds, with the same exception.
+    /// The highest latency in milliseconds, excluding abandoned calls.
     pub max_ms: f64,
 }
 
 /// The outage after a SIGKILL of the leader.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// When it was killed, in seconds.
+    /// When the leader was killed, in seconds since the start of the run.
     pub at: f64,
     /// Seconds until the first commit of a transaction that was submitted after the kill; `None` if there was none.
     pub seconds: Option<f64>,
@@ -139,18 +140,18 @@ pub struct Recovery {
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckVerdict {
-    /// The property's label, with its number if it has one.
+    /// The property's label: its invariant number or a short name.
     pub label: String,
     /// The property as a sentence.
     pub sentence: String,
-    /// Number of things that were checked.
+    /// The number of checks performed for the property.
     pub checked: u64,
     /// Number of violations.
     pub violations: u64,
     /// Number of times that the check could not decide.
     #[serde(default)]
     pub undecided: u64,
-    /// The first violations, in words.
+    /// Descriptions of the first violations.
     #[serde(rename = "told")]
     pub reported: Vec<String>,
 }
@@ -192,9 +193,9 @@ pub struct Totals {
     pub refused: u64,
     /// Transactions whose outcome stayed unknown.
     pub unknown: u64,
-    /// Reads that were answered.
+    /// The number of reads that received a response.
     pub reads: u64,
-    /// Number of batches in the order.
+    /// The number of batches in the log.
     pub batches: u64,
 }
 
@@ -210,7 +211,7 @@ pub struct DriverReport {
 }
 
 impl DriverReport {
-    /// The counts in one line.
+    /// Returns a one-line summary of the drivers' faults and call results.
     #[must_use]
     pub fn summary(&self) -> String {
         let results: Vec<String> = self.results.iter().map(|(name, count)| format!("{count} {name}")).collect();
@@ -230,11 +231,12 @@ pub struct LiveReport {
     pub totals: Totals,
     /// The results of the checks.
     pub verdicts: Vec<CheckVerdict>,
-    /// The outages after kills of the leader during which no other fault was active.
+    /// The outage after each leader kill that did not overlap another fault.
     pub recoveries: Vec<Recovery>,
-    /// Median length of these outages, in seconds.
+    /// The median outage after a leader kill, in seconds.
     pub recovery_median: Option<f64>,
-    /// Longest of these outages, in seconds. Without any later commit, an outage lasts until the end of the run.
+    /// The longest outage after a leader kill, in seconds. If nothing committed afterwards, the outage lasts until the
+    /// end of the run.
     pub recovery_worst: Option<f64>,
     /// The observed outages of the cluster and of single nodes, in order.
     #[serde(default)]
@@ -250,14 +252,14 @@ pub struct LiveReport {
     /// The activity of the drivers, if the run had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drivers: Option<DriverReport>,
-    /// The answers to clients over time.
+    /// The clients' outcomes and latencies over time.
     pub slices: Vec<Slice>,
     /// The nodes' statuses over time.
     pub tracks: Vec<NodeTrack>,
 }
 
 impl LiveReport {
-    /// Computes the report from the records of a run. The workloads ran during `loaded`.
+    /// Computes the report from the records of a run. The workloads ran during `load_period`.
     #[must_use]
     pub fn new(
         setting: RunSettings,
@@ -374,7 +376,7 @@ impl LiveReport {
     }
 }
 
-/// Whether no other fault was active when this one began.
+/// Returns whether no other fault was active when `fault` began.
 fn is_alone(fault: &FaultSpan, faults: &[FaultSpan]) -> bool {
     !faults.iter().any(|other| other != fault && other.begin <= fault.begin && fault.begin < other.end)
 }
@@ -427,7 +429,7 @@ fn totals(operations: &[Operation]) -> Totals {
     totals
 }
 
-/// Time until the first commit of a transaction that was submitted after this moment.
+/// Measures the time from `killed_at` until the first commit of a transaction that was submitted afterwards.
 fn recovery(at: f64, operations: &[Operation]) -> Recovery {
     let after = Duration::from_secs_f64(at);
     let commits = operations.iter().filter(|operation| operation.invoked >= after);

@@ -9,7 +9,7 @@
 //! The simulated parts are those behind the seams: [`seams::Transport`], [`seams::Clock`], [`seams::Entropy`],
 //! [`seams::Compute`], [`storage::LogEngine`] and [`storage::KvStore`]. Everything above them is the production code.
 //!
-//! Deliberately absent: knowledge of Raft.
+//! The simulator deliberately does not depend on Raft's internals.
 
 pub mod fault;
 pub mod bugs;

@@ -14,8 +14,8 @@ use super::{CheckResults, Property};
 /// How long a prover may take to catch up once all faults are over.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Checks that one of the provers attested every batch, with the result to which this node's evidence leads. The audit of a ledger
-/// that has pruned its first batches begins at `start`.
+/// Checks that one of `provers` attested every batch, and that the attestations match a replay of the node's evidence.
+/// If the ledger has pruned its first batches, the audit resumes from `start`.
 pub async fn check(node: &Client, name: &str, provers: &[Party], start: Option<Replay>) -> CheckResults {
     let mut findings = CheckResults::default();
     if let Err(fault) = audit(node, name, provers, start, &mut findings).await {
@@ -82,7 +82,7 @@ async fn compare_with_heads(node: &Client, heads: &[Head], findings: &mut CheckR
     Ok(())
 }
 
-/// Checks that an audit which trusts only this lying prover detects its false attestations.
+/// Checks that an audit detects the false attestations of a Byzantine prover, even when it trusts only that prover.
 pub async fn check_liar(node: &Client, name: &str, prover: Party) -> CheckResults {
     let mut findings = CheckResults::default();
     let audited = async {
@@ -159,7 +159,7 @@ async fn audit(
     Ok(())
 }
 
-/// Waits until every batch that exists now is attested. Returns the newest of them, and whether the provers fell short of it.
+/// Waits until every existing batch is attested. Returns the newest batch number, and whether the wait timed out.
 async fn await_proofs(node: &Client, findings: &mut CheckResults) -> anyhow::Result<(u64, bool)> {
     let deadline = Instant::now() + PROOF_TIMEOUT;
     let newest = node.position(Consistency::Linearizable).await?.batch;

@@ -1,8 +1,8 @@
 //! Checks that commits resume while a fault is still present.
 //!
-//! A nemesis injects a fault and asks [`has_connected_majority`] whether the cluster must survive it. If so, it leaves the
-//! fault in place until [`AvailabilityMonitor::observe`] returns. The fault therefore lasts until there is a verdict, and
-//! its repair can never be mistaken for a recovery.
+//! The fault injector (nemesis) injects a fault and calls [`has_connected_majority`] to find out whether the cluster
+//! must survive it. If so, the fault stays active until [`AvailabilityMonitor::observe`] returns. The fault therefore
+//! lasts until there is a verdict, and its repair can never be mistaken for a recovery.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::dice::lock;
 /// The round-trip time that the default Raft timers allow for. The timers and the bounds grow in proportion beyond it.
 const DEFAULT_RTT: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// If a poll takes longer, the harness itself was not running. The excess does not count against the cluster.
+/// The longest time counted for one poll. A longer poll means that the test harness itself stalled, so the excess does
+/// not count against the cluster.
 const POLL_TIME_MAX: Duration = Duration::from_millis(150);
 
 /// How a client reaches the cluster.
@@ -33,7 +34,7 @@ impl ClientRoute {
     #[must_use]
     pub fn bound(self, rtt: Duration) -> Duration {
         let bound = match self {
-            // Several elections, and an attempt that times out at each node of a minority.
+            // Allows for several elections, plus one timed-out attempt at each node of the minority.
             Self::Direct => Duration::from_secs(10),
             // The node must also fail its readiness probe, and the client must reconnect.
             Self::Balanced => Duration::from_secs(20),
@@ -47,7 +48,8 @@ pub fn has_connected_majority<N: Copy>(voters: usize, healthy: &[N], reaches: &i
     connected_majority(voters, healthy, reaches).is_some()
 }
 
-/// Such a majority. It includes the first healthy node if that is possible.
+/// Returns a majority of healthy voters that all reach each other, if one exists. Prefers a majority that includes the
+/// first node in `healthy`.
 pub(super) fn connected_majority<N: Copy>(
     voters: usize,
     healthy: &[N],
@@ -71,7 +73,7 @@ pub struct AvailabilityWindow {
     pub fault: String,
     /// When the window began, in seconds since the start of the run.
     pub begin: f64,
-    /// When the window ended.
+    /// When the window ended, in seconds since the start of the run.
     pub end: f64,
     /// The longest time without a commit for any client that has every node's address, in seconds.
     pub direct_stall: f64,
@@ -79,7 +81,7 @@ pub struct AvailabilityWindow {
     pub balanced_stall: f64,
 }
 
-/// Tracks the commits of the clients that submit continuously. Clones share the clients.
+/// Tracks the commits of clients that submit continuously. Clones monitor the same set of clients.
 #[derive(Debug, Clone)]
 pub struct AvailabilityMonitor {
     run_began: Instant,
@@ -111,7 +113,8 @@ impl AvailabilityMonitor {
         Self { run_began, rtt, allowance: Duration::ZERO, clients: Arc::default() }
     }
 
-    /// A monitor of the same clients, whose bounds are longer by the time that slow disks and links need.
+    /// Returns a monitor of the same clients whose stall limits are extended by `allowance`, to account for slow disks
+    /// and links.
     #[must_use]
     pub fn allowing(&self, allowance: Duration) -> Self {
         Self { allowance, ..self.clone() }
@@ -125,8 +128,8 @@ impl AvailabilityMonitor {
         client
     }
 
-    /// Waits until every client has committed a transaction that it submitted at least `duration_min` from now. Records a
-    /// violation and returns early if any client exceeds its [bound](ClientRoute::bound).
+    /// Waits until every client has committed a transaction that it submitted at least `duration_min` from now. Records
+    /// a violation and returns early if any client exceeds its [stall limit](ClientRoute::stall_limit).
     ///
     /// # Panics
     /// If there are no clients, because the check could not fail.
@@ -175,7 +178,8 @@ impl AvailabilityMonitor {
 /// A client's progress within one window.
 struct ClientProgress {
     client: MonitoredClient,
-    /// Starts at the beginning of the window, because late responses to earlier submissions prove nothing.
+    /// The submission time of the newest committed transaction. Initially the start of the window, because late
+    /// responses to earlier submissions do not show availability.
     newest_committed: Instant,
     stall: Duration,
     stall_max: Duration,

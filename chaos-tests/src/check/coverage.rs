@@ -1,14 +1,15 @@
-//! Checks that a run did enough to deserve a verdict. Every safety check passes on a cluster that commits nothing.
+//! Checks that a run committed enough transactions to be meaningful, since every safety check passes on a cluster that
+//! commits nothing.
 
 use std::time::Duration;
 
 use super::{CheckResults, Property};
 
-/// A longer pause between two commits is an outage. The workloads submit at least every 20 ms.
+/// The longest pause between two commits that does not count as an outage. The workloads submit at least every 20 ms.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The least share of the workloads' time that must be free of outages, in per cent.
+/// The minimum percentage of the workloads' running time that must be free of outages.
 const ACTIVE_PERCENT_MIN: u32 = 25;
-/// The least number of commits. A healthy cluster exceeds it within a second.
+/// The minimum number of commits in a run. A healthy cluster exceeds it within a second.
 const COMMITS_MIN: usize = 50;
 
 /// The commits that clients have seen since the workloads began. Times count from the start of the run.
@@ -22,7 +23,7 @@ pub struct CommitActivity {
 }
 
 impl CommitActivity {
-    /// The activity of workloads that begin at this time.
+    /// Starts tracking commits for workloads that begin at `started_at`.
     #[must_use]
     pub fn since(began: Duration) -> Self {
         Self { began, last_commit: began, ..Self::default() }
@@ -38,13 +39,14 @@ impl CommitActivity {
         self.commits += 1;
     }
 
-    /// Whether the activity is enough for workloads that end at this time.
+    /// Returns whether there were enough commits and enough outage-free time up to `end`.
     #[must_use]
     pub fn is_sufficient(&self, end: Duration) -> bool {
         self.commits >= COMMITS_MIN && self.active * 100 >= end.saturating_sub(self.began) * ACTIVE_PERCENT_MIN
     }
 
-    /// The verdict for workloads that end at this time. Too little activity is undecided, not a violation.
+    /// Checks coverage for workloads that stop at `end`. Too little activity is reported as undecided, not as a
+    /// violation.
     #[must_use]
     pub fn check(&self, end: Duration) -> CheckResults {
         let mut findings = CheckResults::default();

@@ -1,6 +1,7 @@
-//! The naive model of governors: replays the changes of an order, and says which settings and members a replica may have.
+//! A reference model of governance. Replays the configuration changes in the log to determine which settings and
+//! members a replica may have.
 //!
-//! It shares only the encoding of a change with the ledger, and verifies every signature itself.
+//! The model shares only the encoding of changes with the ledger, and verifies every signature itself.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use ledger::governance::{GovernedChange, GovernedSettings, SignedChange};
 use ledger::signature::SignatureClaim;
 use sequencer::{Members, NodeId};
 
-/// What the governors have signed, as far as the order was replayed.
+/// The settings and changes that the governors have signed in the replayed part of the log.
 #[derive(Debug, Default)]
 pub struct GovernanceModel {
     head: Option<Head>,
-    /// The signed settings, by their first epoch.
+    /// The signed settings, keyed by the epoch in which they took effect.
     settings: BTreeMap<u64, GovernedSettings>,
-    /// The changes that took effect, by the epoch that they ended.
+    /// The changes that took effect, keyed by the epoch for which they were signed.
     changes: BTreeMap<u64, GovernedChange>,
-    /// The first index of the log at which each node was seen to vote under governors.
+    /// The first log index at which each node was observed as a voter on the governed ledger.
     voting_since: BTreeMap<NodeId, u64>,
 }
 
@@ -38,7 +39,7 @@ impl GovernanceModel {
     /// Replays a batch that a cluster of this incarnation has applied.
     ///
     /// # Errors
-    /// Why the governors have not allowed it.
+    /// Returns the reason if the governors did not authorise the batch.
     pub fn apply(
         &mut self,
         head: &Head,
@@ -94,7 +95,7 @@ impl GovernanceModel {
         }
     }
 
-    /// Whether the change's epoch has ended otherwise than by this change.
+    /// Returns whether the epoch for which `change` was signed has ended without that change taking effect.
     #[must_use]
     pub fn has_passed_over(&self, change: &GovernedChange) -> bool {
         self.reaches(change.epoch + 1) && self.changes.get(&change.epoch) != Some(change)
@@ -108,10 +109,11 @@ impl GovernanceModel {
         self.settings.range(..=epoch).next_back().map(|(_, settings)| settings)
     }
 
-    /// Checks a replica's configuration, and the settings that it takes for signed. Epochs beyond the replay pass.
+    /// Checks a replica's active configuration and stored governed settings against the signed settings. Epochs that
+    /// have not been replayed yet are not checked.
     ///
     /// # Errors
-    /// How they differ from the signed ones.
+    /// Returns a description of the mismatch.
     pub fn check_settings(&self, active: &Configuration, stored: Option<&GovernedSettings>) -> Result<(), String> {
         let Configuration { validators, provers, keep_history_ms, protocol, .. } = active;
         let signed = self.signed_in(validators.epoch);
@@ -128,11 +130,12 @@ impl GovernanceModel {
         Ok(())
     }
 
-    /// Checks the members that a replica has applied at an index of the log. Each was signed at some time, and one that has voted
-    /// does so for as long as it is signed. Epochs beyond the replay pass.
+    /// Checks the Raft membership that a replica has applied at a log index. Every member must have been approved by
+    /// the governors at some time, and a voter must remain a voter while they approve it. Epochs that have not been
+    /// replayed yet are not checked.
     ///
     /// # Errors
-    /// The member that breaks a rule.
+    /// Returns a message that identifies the wrongly admitted or removed node.
     pub fn check_members(&mut self, epoch: u64, index: u64, members: &Members) -> Result<(), String> {
         let Some(signed) = self.signed_in(epoch).filter(|_| self.reaches(epoch)) else { return Ok(()) };
         let was_signed = |node: &NodeId| self.settings.range(..=epoch).any(|(_, it)| it.voters.contains_key(node));

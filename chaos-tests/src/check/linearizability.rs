@@ -1,20 +1,20 @@
-//! Searches for any order that explains a history: the algorithm of Wing and Gong, with Lowe's cache of visited states.
+//! A linearizability checker: the search algorithm of Wing and Gong, with Lowe's cache of visited states.
 //!
-//! The search does not use the order that the nodes report, so it finds errors that a wrong order would hide. Its time can
-//! grow exponentially: it gives up after a number of steps, and histories are split into independent objects
+//! The search does not use the log that the nodes report, so it finds errors that an incorrect log would hide. Because
+//! its running time can grow exponentially, it has a step limit, and histories are split into independent objects
 //! ([`super::registers`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A call on an object.
+/// A call on a concurrent object, with its invocation and response times.
 #[derive(Debug, Clone)]
 pub struct Interval<C> {
-    /// When the client sent it.
+    /// When the client sent the request.
     pub invoked: Duration,
-    /// When it was answered; `None` if it may take effect at any time after it was invoked, or never.
+    /// When the response arrived. With `None`, the call may take effect at any time after its invocation, or never.
     pub answered: Option<Duration>,
-    /// The request and its answer.
+    /// The request and its response.
     pub call: C,
 }
 
@@ -22,26 +22,26 @@ pub struct Interval<C> {
 pub trait Object {
     /// The object's state.
     type State: Clone + Ord;
-    /// A call together with its answer.
+    /// A request together with its response.
     type Call;
 
     /// The initial state.
     fn initial(&self) -> Self::State;
 
-    /// The state after the call; `None` if the call cannot have this answer in this state.
+    /// Returns the state after the call, or `None` if the call's response is impossible in `state`.
     fn step(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 }
 
-/// The result of a search.
+/// The result of a linearizability search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Search {
-    /// This order of calls, by their positions in the history, explains every answer.
+    /// The history is linearizable. Contains a valid order of the calls, as indexes into the history.
     Explained(Vec<usize>),
-    /// No order explains all answers.
+    /// No order of the calls is consistent with all responses.
     Impossible {
-        /// The longest prefix of an order that can be explained.
+        /// The longest valid sequence of calls that the search found.
         longest: Vec<usize>,
-        /// The calls that were tried after that prefix; none of them can follow.
+        /// The calls that were tried after `longest_prefix`, none of which can follow it.
         stuck: Vec<usize>,
     },
     /// The search reached its limit of steps.
@@ -74,7 +74,8 @@ struct SearchFrame<S> {
     before: S,
 }
 
-/// Searches for an order of the calls that explains all answers and respects real time. Gives up after `steps_max` steps.
+/// Searches for an order of the calls that is consistent with all responses and respects real time. Gives up after
+/// `steps_max` steps.
 pub fn search<O: Object>(object: &O, history: &[Interval<O::Call>], steps_max: u64) -> Search {
     let mut by_time: Vec<usize> = (0..history.len()).collect();
     by_time.sort_by_key(|call| history.get(*call).map(|interval| interval.invoked));
@@ -126,7 +127,7 @@ pub fn search<O: Object>(object: &O, history: &[Interval<O::Call>], steps_max: u
     Search::Explained(path.into_iter().map(|step| step.call).collect())
 }
 
-/// The calls that may come next: those invoked before the first answer among the remaining calls.
+/// Returns the calls that may be linearized next: those invoked before the earliest response among the remaining calls.
 fn candidates<C>(history: &[Interval<C>], by_time: &[usize], linearized: &LinearizedSet) -> Vec<usize> {
     let mut first_answer: Option<Duration> = None;
     let mut open = Vec::new();
@@ -140,7 +141,7 @@ fn candidates<C>(history: &[Interval<C>], by_time: &[usize], linearized: &Linear
         }
         open.push(call);
     }
-    // the loop may have met the earliest answer only after it had added calls that were invoked later
+    // the loop may have added calls before it found a response that precedes their invocation
     open.retain(|call| {
         let invoked = history.get(*call).map(|interval| interval.invoked);
         first_answer.is_none_or(|first| invoked.is_some_and(|invoked| invoked <= first))

@@ -1,8 +1,8 @@
-//! The total-order check, in linear time: the order that a node reports must explain everything that clients saw.
+//! Checks in linear time that the log reported by a node is consistent with everything that clients observed.
 //!
-//! The naive [`OrderReplay`] replays the order. That gives each transaction its place, and puts each read right after the
-//! transactions that it reflects. An operation then must not have been answered before an operation at an earlier place
-//! was invoked.
+//! The reference model [`LogReplay`] replays the log. This assigns each transaction its log position, and puts each
+//! read directly after the transactions that it reflects. No operation may then have completed before an operation at
+//! an earlier position was invoked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use super::replay::OrderReplay;
 use super::{CheckResults, OrderedBatch, Property};
 use crate::history::{ClientCall, Level, Operation, ReadResult, ReportedOutcome};
 
-/// Checks an order against the clients' history. `batches` has to hold every batch that was ever ordered.
+/// Checks a log against the clients' history. `batches` must contain the complete log.
 #[must_use]
 pub fn check(batches: &[OrderedBatch], operations: &[Operation], limits: &Limits) -> CheckResults {
     let mut findings = CheckResults::default();
-    // the findings already contain what the model shows
+    // the final model is not needed, because all violations are recorded in `findings`
     let _model = check_with_model(OrderReplay::default(), batches, operations, limits, &mut findings);
     findings
 }
 
-/// Like [`check`], for the batches that follow `start`. Also returns the final state, unless the model cannot explain a batch.
+/// Checks the batches that follow the state `start` against the clients' history. Returns the model's final state, or
+/// `None` if a batch contradicts the model.
 pub fn check_with_model(
     start: OrderReplay,
     batches: &[OrderedBatch],
@@ -37,7 +38,7 @@ pub fn check_with_model(
     Some(model)
 }
 
-/// The outcomes that clients know, by transaction.
+/// Returns the outcomes that were acknowledged to clients, by transaction id.
 #[must_use]
 pub fn acknowledged(operations: &[Operation]) -> BTreeMap<TransactionId, &OutcomeRecord> {
     let reported = operations.iter().flat_map(|operation| match &operation.call {
@@ -49,7 +50,8 @@ pub fn acknowledged(operations: &[Operation]) -> BTreeMap<TransactionId, &Outcom
 
 type ReadsByBatch<'a> = BTreeMap<u64, Vec<(&'a Operation, &'a ReadResult)>>;
 
-/// `None` if a batch cannot be explained: the model's state would then be wrong for all later ones.
+/// Replays the batches on the model and checks the reads. Returns `None` if a batch contradicts the model, whose state
+/// would then be wrong for all later batches.
 fn replay(
     mut model: OrderReplay,
     batches: &[OrderedBatch],
@@ -64,7 +66,7 @@ fn replay(
         }
     }
     let start = model.head().map_or(0, |head| head.batch);
-    // A local read may be older than the start, when the workload's parties held nothing.
+    // A local read may reflect a batch before `start`, when the workload's parties had no outputs yet.
     reads.retain(|batch, reads| *batch >= start || reads.iter().any(|(_, found)| !found.outputs.is_empty()));
     check_reads(&model, reads.remove(&start), findings);
     for batch in batches {
@@ -134,7 +136,8 @@ fn acknowledgements(model: &OrderReplay, operations: &[Operation], findings: &mu
     }
 }
 
-/// Compares the answer that a client got with the transaction's outcome in the order.
+/// Compares the outcome reported to a client with the outcome in the log. Returns the violated property and a message
+/// if they conflict.
 #[must_use]
 pub fn contradiction(reported: &ReportedOutcome, found: &OutcomeRecord) -> Option<(Property, String)> {
     let id = found.transaction;
@@ -150,7 +153,7 @@ pub fn contradiction(reported: &ReportedOutcome, found: &OutcomeRecord) -> Optio
     }
 }
 
-/// Refused transactions never enter the order, and every transaction in the order was submitted by a client.
+/// Checks that no refused transaction is in the log, and that every transaction in the log was submitted by a client.
 fn authority(model: &OrderReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut submitted = 0;
     for operation in operations {
@@ -158,7 +161,7 @@ fn authority(model: &OrderReplay, operations: &[Operation], findings: &mut Check
         for (id, answer) in ids.iter().zip(answers) {
             let Some(found) = model.record(id) else { continue };
             submitted += 1;
-            // acknowledged outcomes are compared in `acknowledgements`
+            // acknowledged outcomes are compared in `check_acknowledgements`
             let refused = answer.iter().filter(|reported| reported.record().is_none());
             refused
                 .filter_map(|reported| contradiction(reported, found))
@@ -172,17 +175,17 @@ fn authority(model: &OrderReplay, operations: &[Operation], findings: &mut Check
     }
 }
 
-/// An operation with its place in the order.
+/// A client operation with its log position.
 struct OrderedOperation<'a> {
-    /// Number of transactions up to and including it.
+    /// The number of transactions in the log up to and including this operation.
     place: Sequence,
     is_read: bool,
     operation: &'a Operation,
 }
 
-/// Invariant 8. At the same place, the transaction comes before the reads that reflect it; these reads have no order among
-/// each other. An operation without an answer may have taken effect at any time after it was invoked. Local reads may be
-/// stale, but never from the future.
+/// Checks that the log order respects real time (invariant 8). At the same position, a transaction precedes the reads
+/// that reflect it, and those reads are mutually unordered. An operation without a response may have taken effect at
+/// any time after its invocation. Local reads may be stale, but never from the future.
 fn real_time(model: &OrderReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut ordered: Vec<OrderedOperation<'_>> = Vec::new();
     for operation in operations {
@@ -217,7 +220,7 @@ fn real_time(model: &OrderReplay, operations: &[Operation], findings: &mut Check
     }
 }
 
-/// Whether operations at later places must not have been answered before this one was invoked.
+/// Returns whether the operation must be ordered after every operation that completed before its invocation.
 fn must_be_fresh(operation: &Operation) -> bool {
     match &operation.call {
         ClientCall::Submission { .. } | ClientCall::Read { level: Level::Linearizable, .. } => true,

@@ -20,7 +20,7 @@ use crate::history::{ClientCall, Operation, ReportedOutcome};
 pub use model::PolicyModel;
 pub(super) use model::has_valid_signatures;
 
-/// The client number of the workload's operations.
+/// The client id under which the policy workload's operations are recorded.
 const CLIENT: u64 = 4_000;
 
 /// Compares the history with the log, whose batches may omit unrelated transactions. Returns one operation for each transaction
@@ -47,7 +47,7 @@ pub(crate) fn check(batches: &[OrderedBatch], history: &PolicyHistory, findings:
     log.operations(history, findings)
 }
 
-/// The workload's part of the log.
+/// The policy workload's transactions in the log, with the policy model replayed over them.
 #[derive(Default)]
 struct PolicyLog<'a> {
     model: PolicyModel,
@@ -60,7 +60,8 @@ impl PolicyLog<'_> {
     fn check_attempt(&self, attempt: &Attempt, findings: &mut CheckResults) {
         let members = || attempt.members.iter().map(|(member, _)| member);
         let signers: BTreeSet<&Party> = members().flat_map(|member| &member.transaction().body.signers).collect();
-        // The ledger decided at the known position, or after one of the changes that overlapped with the request.
+        // The ledger evaluated the request either at the log position that the client already knew, or after a policy
+        // change that was concurrent with the request.
         let changes = signers.iter().flat_map(|party| self.model.changes(party)).map(|change| change.sequence);
         let overlaps = |at: &Sequence| *at >= attempt.known_size && self.first_sent.get(at) <= Some(&attempt.answered);
         let positions = changes.filter(overlaps).map(|at| at.plus(1)).chain([attempt.known_size]);
@@ -82,7 +83,8 @@ impl PolicyLog<'_> {
                     false
                 }
                 Decision::Rejected(reason) => {
-                    // A sole signer knows whether it has signed again under a newer policy.
+                    // Rejecting a logged transaction is allowed if its only signer signed it again under a newer
+                    // policy, because that signer knows of the second submission.
                     let is_signed_again = |logged| signers.len() == 1 && policy_of(logged) > policy_of(member);
                     if is_signed && logged.is_some_and(|logged| !is_signed_again(logged)) {
                         let what = format!("{id} got a definite rejection, but is in the log. The rejection: {reason}");
@@ -127,7 +129,8 @@ impl PolicyLog<'_> {
         }
     }
 
-    /// A credential may reveal any batch before the one that replaces its policy.
+    /// Checks that a private read used a valid credential. A credential may reveal any batch before the one that
+    /// replaces its signing policy.
     fn check_credential(&self, call: &str, credential: &ReadCredential, head: &Head, findings: &mut CheckResults) {
         if self.private_after.is_none_or(|public| head.batch <= public.batch) {
             return;
@@ -144,7 +147,8 @@ impl PolicyLog<'_> {
         findings.violation(Property::Privacy, format!("{call} served {kind} at batch {}", head.batch));
     }
 
-    /// Only the SDK pays and swaps. All other transactions of the workload issue.
+    /// Checks that each requested reference settled at most once, as the SDK reported. All payments and swaps come from
+    /// the SDK, because the workload's other transactions only issue assets.
     fn check_settlements(&self, history: &PolicyHistory, findings: &mut CheckResults) {
         let mut settled = BTreeMap::new();
         let events = self.transactions.values().flat_map(|(received, record)| record.events(received));

@@ -11,26 +11,28 @@ use super::{CheckResults, Property};
 use crate::impairments::{FlowProperties, Impairments, NodeProperties};
 
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
-/// A leader lets a transfer at this rate finish, even if a majority has faster links.
+/// The slowest rate at which a leader waits for a transfer to finish, even if a majority has faster links.
 const AWAITED_BYTES_PER_SECOND_MIN: u32 = 16_000;
 const DELAY_MAX: Duration = Duration::from_millis(50);
 const LOSS_PER_MILLE_MAX: u32 = 10;
 const SYNC_MAX: Duration = Duration::from_secs(1);
-/// 70 % of the election timeout.
+/// The longest process pause with which a node still counts as working: 70 % of the election timeout.
 const PAUSE_MAX: Duration = Duration::from_millis(455);
 /// An election and the first commit take seven syncs in sequence, and a fault may need two elections.
 const SYNCS_PER_RECOVERY: u32 = 14;
 /// A large submission crosses two links, and may have to do so again under a second leader.
 const TRANSFERS_PER_RECOVERY: u32 = 4;
 
-/// What a cluster must do while its impairments last.
+/// The progress that a cluster must make while its links and disks are impaired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequiredProgress {
-    /// A majority whose nodes and links are all within the limits. If there is one, work that it receives must commit.
+    /// A majority whose nodes and links are all within the supported limits. If one exists, the submissions that it
+    /// receives must commit.
     pub working_majority: Option<Vec<NodeId>>,
-    /// The time that slow disks and links add to the usual bound.
+    /// The time added to the usual stall limit to account for slow disks and links.
     pub allowance: Duration,
-    /// The most elections. There is no bound if heartbeats are late at random, which looks like a series of failures.
+    /// The maximum number of elections. `None` if heartbeats are randomly delayed, which is indistinguishable from
+    /// repeated failures.
     pub elections_max: Option<u64>,
 }
 

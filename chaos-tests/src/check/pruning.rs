@@ -1,4 +1,5 @@
-//! Bounds what a ledger may have pruned: the evidence that provers need, and the history for a replay that sees only a part of the log.
+//! Computes how much a ledger may have pruned. Used to check that provers' evidence is retained, and to replay a
+//! partial log.
 //!
 //! The exact pruning point depends on every earlier transaction. A partial replay therefore accepts both outcomes, pruned and
 //! retained, for anything that is older than the retention period. Anything younger must have been retained.
@@ -17,13 +18,13 @@ use testing::model::{Model, Retained};
 /// before them. `batches` is the whole log, including its pruned part.
 ///
 /// # Errors
-/// The first batch that is missing.
+/// Describes the first required batch that is missing or altered.
 pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Result<(), String> {
     let proofs = state.proof_status();
     if state.protocol() < Protocol::PRUNING_WAITS || proofs.provers.is_empty() || state.prunes_unattested() {
         return Ok(());
     }
-    // Before protocol 12, pruning passed batches that the provers had skipped.
+    // Before protocol 12, batches that the provers had skipped could be pruned.
     let activates = |it: ConfigurationChange| it == ConfigurationChange::RaiseProtocol(Protocol::COVERAGE);
     let activation = batches.iter().find(|batch| batch.change.iter().flat_map(plain_changes).any(activates));
     let held_from = state.coverage().gaps.first().map(|gap| gap.max(activation.map_or(0, |batch| batch.head.batch)));
@@ -50,7 +51,7 @@ pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Resu
     })
 }
 
-/// Whether pruning may have waited for other provers, or for none, before this change.
+/// Returns whether the change affects which provers, if any, pruning waits for.
 fn changes_wait(change: &ConfigurationChange) -> bool {
     use ConfigurationChange::{AddProvers, RaiseProtocol, RemoveProvers, RequireProvers};
     match Setting::of(change) {
@@ -89,7 +90,8 @@ impl PruningBounds {
         }
     }
 
-    /// The permitted retention that best explains the outcomes of one transaction or atomic group.
+    /// Returns the pruning points, within the permitted bounds, that best match the outcomes of one transaction or
+    /// atomic group.
     pub(super) fn explaining<'a>(
         &self,
         records: impl Iterator<Item = &'a OutcomeRecord>,
@@ -119,7 +121,7 @@ impl PruningBounds {
         self.references_ms = self.references_ms.min(references_ms.unwrap_or(u64::MAX));
     }
 
-    /// The first batch and log position that are younger than the period.
+    /// Returns the first batch number and log position that are less than `period_ms` old at `now`.
     fn first_within(&self, period_ms: u64, now: LogTime) -> (u64, Sequence) {
         let older = self
             .heads

@@ -1,8 +1,8 @@
-//! Registers: parties that hold one position, which every write replaces. Each register is an independent object, which
-//! keeps the search for an order that explains its history small.
+//! Checks that registers are linearizable. A register is a party that holds one position, which every write replaces.
+//! Registers are independent objects, which keeps each linearizability search small.
 //!
-//! A write names the position that it replaces, so it is a compare-and-set: its answer says whether the position was still
-//! there. The register's value is the output's identifier.
+//! A write specifies the position that it replaces, so it is a compare-and-set whose response shows whether that
+//! position was still unspent. The register's value is the position's output id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ pub enum RegisterCall {
         /// Whether the replacement took effect; `None` if that is unknown.
         happened: Option<bool>,
     },
-    /// Returned this value.
+    /// A read that returned this value.
     Read(Option<OutputId>),
 }
 
@@ -80,7 +80,7 @@ pub fn histories(operations: &[Operation], parties: &BTreeSet<Party>) -> BTreeMa
     histories
 }
 
-/// The call on one of these parties' registers that an operation stands for, if any.
+/// Converts an operation to a call on the register of one of `parties`, if it is such a call.
 pub(super) fn register_call(operation: &Operation, parties: &BTreeSet<Party>) -> Option<(Party, RegisterCall)> {
     match &operation.call {
         ClientCall::Submission { members, answers, .. } => match (members.as_slice(), answers.as_slice()) {
@@ -94,8 +94,8 @@ pub(super) fn register_call(operation: &Operation, parties: &BTreeSet<Party>) ->
     }
 }
 
-/// The write that a transaction stands for. `None` also for a write that had no effect for a reason other than the
-/// register's value: it says nothing about the register.
+/// Converts a transaction to a register write. Returns `None` if it is not a register write, or if it failed for a
+/// reason other than the register's value and so reveals nothing about the register.
 fn write(bytes: &[u8], answer: Option<&ReportedOutcome>, parties: &BTreeSet<Party>) -> Option<(Party, RegisterCall)> {
     let transaction = ReceivedTransaction::decode(bytes).ok()?.into_transaction();
     let happened = match answer {
@@ -113,14 +113,14 @@ fn write(bytes: &[u8], answer: Option<&ReportedOutcome>, parties: &BTreeSet<Part
     }
     let call = match from {
         Some(from) => RegisterCall::Replace { from, to, happened },
-        // an unknown outcome is fine: the call then has no answer, and may take effect at any time or never
+        // an unknown outcome is allowed: the call then has no response, and may take effect at any time or never
         None if happened != Some(false) => RegisterCall::Create { to },
         None => return None,
     };
     Some((party, call))
 }
 
-/// The owner, the replaced position (none when the register is created) and the new one.
+/// Returns the register's owner, the replaced output (`None` when the register is created) and the new output.
 fn replaced(transaction: &Transaction) -> Option<(Party, Option<OutputId>, OutputId)> {
     let Intent::Movements(movements) = &transaction.body.intent else { return None };
     let [contract @ Contract::Position(made)] = movements.outputs.as_slice() else { return None };

@@ -1,11 +1,13 @@
-//! Exports the registers' histories for Knossos, as values per key, so that an independent checker can look for an order.
+//! Exports the registers' histories in EDN, as values per key, so that Knossos can check their linearizability
+//! independently.
 //!
-//! One map per line. `:f` is `:write`, `:cas` or `:read`; `:value` is `[key value]`, which Jepsen calls an independent tuple.
-//! A key is a party. Its values are numbered in the order in which the history names them, with 0 for the empty register, so
-//! the model is `(knossos.model/cas-register 0)`. `:cas` has `[old new]`; one that found another value has `:type :fail`.
-//! A call without an answer ends with `:info`, after all others, and its process makes no further calls.
+//! The output has one map per line. `:f` is `:write`, `:cas` or `:read`. `:value` is `[key value]`, which Jepsen calls
+//! an independent tuple. Each key is a party. A register's values are numbered in order of first appearance, with 0 for
+//! the empty register, so the model is `(knossos.model/cas-register 0)`. A `:cas` has the value `[old new]`, and
+//! `:type :fail` if the register held another value. A call without a response completes with `:info` after all other
+//! calls, and its process makes no further calls.
 //!
-//! Deliberately absent: calls that had no effect whatever the register's value, such as those that no node accepted.
+//! The export omits calls that had no effect regardless of the register's value, such as calls that no node accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -24,7 +26,7 @@ struct NumberedCall {
     answered: Option<Duration>,
     completion: JepsenType,
     function: &'static str,
-    /// The values of the request and of the answer, in EDN.
+    /// The `:value` of the invocation event, in EDN. `response` holds that of the completion event.
     request: String,
     response: String,
 }
@@ -64,7 +66,7 @@ impl ValueNumbers {
     }
 }
 
-/// The calls on these parties' registers, as events ordered by time.
+/// Exports the calls on the registers of `parties` as EDN events, ordered by time.
 #[must_use]
 pub fn to_registers_edn(operations: &[Operation], parties: &BTreeSet<Party>) -> String {
     let mut values = ValueNumbers::default();

@@ -1,4 +1,5 @@
-//! Replays a reported order on the naive ledger, and checks what that leaves out: heads, signatures, policies and conservation.
+//! Replays a node's log on the reference model of the ledger. Also checks the properties that the model omits: heads,
+//! signatures, policies and conservation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,14 +20,14 @@ use super::policies::{PolicyModel, has_valid_signatures};
 use super::pruning::PruningBounds;
 use super::{OrderedBatch, Property, PropertyViolation};
 
-/// The state after a number of batches.
+/// The state of the reference model after replaying a prefix of the log.
 #[derive(Debug)]
 pub struct OrderReplay {
     model: Model,
     policies: PolicyModel,
-    /// The live outputs by holder.
+    /// The unspent outputs of each holder.
     held: BTreeMap<Party, BTreeSet<OutputId>>,
-    /// The log's perfect subtrees from left to right: (leaves, root).
+    /// The perfect subtrees of the log's Merkle tree from left to right, as (leaf count, root).
     peaks: Vec<(u64, Hash)>,
     unspent: UnspentDigest,
     /// Issued minus redeemed quantity of each asset.
@@ -34,7 +35,7 @@ pub struct OrderReplay {
     sums: AssetTotals,
     groups: usize,
     head: Option<Head>,
-    /// Present if the replay sees only a part of the log.
+    /// Bounds on what the ledger may have pruned. Set only if the replay sees just a part of the log.
     partial: Option<PruningBounds>,
 }
 
@@ -88,19 +89,19 @@ impl OrderReplay {
         self.head.as_ref()
     }
 
-    /// Number of transactions in the order.
+    /// Returns the number of replayed transactions.
     #[must_use]
     pub fn size(&self) -> usize {
         self.model.records.len()
     }
 
-    /// Number of atomic groups in the order.
+    /// Returns the number of replayed atomic groups.
     #[must_use]
     pub const fn groups(&self) -> usize {
         self.groups
     }
 
-    /// The live outputs of a holder.
+    /// Returns the party's unspent outputs.
     #[must_use]
     pub fn held_by(&self, party: &Party) -> &BTreeSet<OutputId> {
         static NONE: BTreeSet<OutputId> = BTreeSet::new();
@@ -115,7 +116,7 @@ impl OrderReplay {
     /// Replays a batch and compares the outcomes and the head with the expected ones.
     ///
     /// # Errors
-    /// The first difference, as the property that it breaks.
+    /// Returns the first mismatch as a violation of the corresponding property.
     pub fn apply(&mut self, batch: &OrderedBatch, limits: &Limits) -> Result<(), PropertyViolation> {
         let before = self.head;
         let log_time = batch.head.log_time;
@@ -256,10 +257,8 @@ impl OrderReplay {
         Ok(())
     }
 
-    /// Recomputes the digest and the sums from the live outputs, and compares them with those that were kept up to date.
-    ///
-    /// # Errors
-    /// The first difference.
+    /// Recomputes the digest and the per-asset totals from the unspent outputs, and compares them with the
+    /// incrementally maintained values.
     pub fn check_totals(&self) -> Result<(), PropertyViolation> {
         let mut unspent = UnspentDigest::default();
         let mut sums = AssetTotals::default();
@@ -309,7 +308,7 @@ impl fmt::Display for AssetTotals {
     }
 }
 
-/// The property that a wrong outcome breaks.
+/// Returns the property that is violated when a transaction's outcome is `actual` instead of `expected`.
 fn violated_property(found: &RecordedOutcome, expected: &RecordedOutcome, grouped: bool) -> Property {
     let RecordedOutcome::Rejected(reason) = expected else {
         return if grouped && !found.is_committed() { Property::Atomicity } else { Property::Outcomes };
@@ -329,8 +328,8 @@ fn violated_property(found: &RecordedOutcome, expected: &RecordedOutcome, groupe
     }
 }
 
-/// The rejection of a group of which only a part is here, because another member had been ordered before. Which member that
-/// was is taken from the record.
+/// Returns the expected rejection for an atomic group that is incomplete because another member was sequenced earlier.
+/// The index of that member is taken from `record`.
 fn partial_group_rejection(unit: &[RecordedTransaction<'_>], record: &OutcomeRecord) -> Option<Rejection> {
     let group = unit.first()?.0.transaction().body.atomic?;
     let ids: Vec<TransactionId> = unit.iter().map(|(transaction, _)| transaction.id()).collect();

@@ -4,7 +4,7 @@
 //! some prefix of the list within the call's *window*. The window starts after the last event that any application had seen
 //! when the call began. It ends before the first event that was requested only after the call had returned.
 //!
-//! Deliberately absent: wall clocks, and the SDK's own rules for repeats.
+//! The check uses neither wall clocks nor the SDK's own logic for repeated calls.
 
 mod log;
 mod model;
@@ -17,7 +17,7 @@ pub use log::{LoggedEvent, SettlementLog};
 use model::SettlementModel;
 pub(crate) use results::OFFER_EXPIRED;
 
-/// The least number of settlements in a run of real processes. Setting up and finishing the workload takes six.
+/// The minimum number of settlements in a run with real processes. The workload's setup and teardown account for six.
 const SETTLEMENTS_MIN: usize = 20;
 
 /// Checks that each reference settles at most once and as requested, that every result is true, and that streams have no gaps.
@@ -30,7 +30,7 @@ pub fn check(log: &SettlementLog, calls: &[SdkCall]) -> CheckResults {
     findings
 }
 
-/// Checks that the applications did enough for a verdict.
+/// Checks that the applications completed enough settlements for the run to be meaningful.
 #[must_use]
 pub fn check_coverage(log: &SettlementLog) -> CheckResults {
     let mut findings = CheckResults::default();

@@ -15,9 +15,6 @@ use serde_json::{Value, json};
 use super::{ClientCall, Operation, ReportedOutcome};
 
 /// Writes `history.jsonl` and `history.edn` into a directory.
-///
-/// # Errors
-/// If a file cannot be written.
 pub fn write(directory: &Path, operations: &[Operation]) -> anyhow::Result<()> {
     let write = |name: &str, text: String| {
         let file = directory.join(name);
@@ -27,7 +24,7 @@ pub fn write(directory: &Path, operations: &[Operation]) -> anyhow::Result<()> {
     write("history.edn", to_edn(operations))
 }
 
-/// Jepsen's type of an event. The order decides between events of the same time.
+/// The `:type` of a Jepsen event. Events with the same timestamp are sorted in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JepsenType {
     Invoke,
@@ -55,7 +52,8 @@ struct JepsenEvent<'a> {
     operation: &'a Operation,
 }
 
-/// The two events of every call, ordered by time. Calls that were never answered end with `info`, after all others.
+/// Returns the invocation and completion events of every call, ordered by time. Calls without a response complete with
+/// `info`, after all other events.
 fn events(operations: &[Operation]) -> Vec<JepsenEvent<'_>> {
     let mut events = Vec::with_capacity(operations.len() * 2);
     let end = operations.iter().flat_map(|operation| operation.answered.into_iter().chain([operation.invoked])).max();
@@ -92,8 +90,8 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// The process of an event, which is given by its kind, the index of its call and the client. Has to see all events in
-    /// their order.
+    /// Returns the Jepsen process number for an event of the given kind, call index and client. Must be called for
+    /// every event, in order.
     pub(crate) fn of(&mut self, kind: JepsenType, call: usize, client: u64) -> u64 {
         if kind == JepsenType::Invoke {
             // a client may have several calls open at once; each of them needs a process of its own
@@ -119,7 +117,7 @@ fn function(operation: &Operation) -> &'static str {
     }
 }
 
-/// One word for the answer about a transaction, and its place in the order.
+/// Returns a one-word label for a transaction's reported outcome, and its log position if it has one.
 fn outcome(reported: Option<&ReportedOutcome>) -> (String, Option<u64>) {
     match reported {
         None => ("unknown".to_owned(), None),

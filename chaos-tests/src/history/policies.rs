@@ -1,7 +1,7 @@
 //! The history of the clients that rotate keys.
 //!
-//! The main journal cannot hold their submissions: copies of one transaction have different signatures and get different
-//! responses, and an unauthorised copy never gets an outcome.
+//! The main journal cannot hold these clients' submissions. Copies of one transaction have different signatures and get
+//! different responses, and an unauthorised copy never gets an outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,9 +46,9 @@ pub(crate) struct Attempt {
 /// A successful read.
 #[derive(Debug)]
 pub(crate) enum PolicyRead {
-    /// A party's state, which must reflect at least `size_min` transactions.
+    /// A read of a party's policy state, which must reflect at least `size_min` transactions.
     State { party: Party, state: Option<PolicyState>, head: Box<Head>, clock_ms: u64, size_min: Sequence },
-    /// The change that the ledger lists under this revision.
+    /// A read of the party's policy change with the given revision.
     Change { party: Party, revision: u64, record: Option<Box<PolicyRecord>> },
     /// The statement about a party's policy at a log position.
     Statement { party: Party, position: Sequence, statement: Option<PolicyStatement> },

@@ -1,6 +1,7 @@
 //! The calls that applications make to the settlement API, and their results.
 //!
-//! Parties, assets and ids are the texts of the driver protocol, so a history does not depend on the SDK's own types.
+//! Parties, assets and ids are stored as the strings used in the driver protocol, so a history does not depend on the
+//! SDK's own types.
 
 use std::fmt;
 
@@ -11,18 +12,19 @@ use serde_json::{Value, from_value, json};
 /// How long a driver waits for further events, in milliseconds.
 const EVENTS_WAIT_MS: u64 = 700;
 
-/// One call. A repeated call is a separate entry.
+/// One call to the settlement API. Each retry is recorded as a separate call.
 #[derive(Debug, Clone, Serialize)]
 pub struct SdkCall {
     /// The number of the process that made the call. A restarted process has a new number.
     pub process: u64,
-    /// When the call began, on a counter that advances with every request and response of the history.
+    /// The logical time at which the call began. The logical clock advances with every request and response in the
+    /// history.
     pub invoked: u64,
-    /// When the result arrived, on the same counter.
+    /// The logical time at which the response arrived, on the same clock as `invoked`.
     pub answered: Option<u64>,
     /// The method and its arguments.
     pub request: SdkRequest,
-    /// `None` if the process was killed before it responded.
+    /// The call's result, or `None` if the process was killed before it responded.
     pub result: Option<SdkResult>,
 }
 
@@ -54,7 +56,8 @@ pub struct SdkRequest {
     pub method: SdkMethod,
     /// The calling party, which is also the name of its account in the driver.
     pub party: String,
-    /// Empty if the method takes no reference. Both parties to a trade use the same reference.
+    /// The settlement's reference, or an empty string if the method takes none. Both parties to a trade use the same
+    /// reference.
     pub reference: String,
     /// The payment, or both legs of the trade.
     pub transfers: Vec<SdkTransfer>,
@@ -66,9 +69,9 @@ pub struct SdkRequest {
 /// Optional arguments, under their names in the driver protocol.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct SdkOptions {
-    /// The log time at which the write must no longer commit.
+    /// The log time from which the write must no longer commit, in milliseconds.
     pub not_after_ms: Option<u64>,
-    /// When the application cancels the call.
+    /// The delay after which the application cancels the call, in milliseconds.
     pub cancel_after_ms: Option<u64>,
     /// The validity of a proposal or offer.
     pub expires_in_ms: Option<u64>,
@@ -105,7 +108,7 @@ pub struct SdkAmount {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SdkResult {
-    /// The settlement that has the reference.
+    /// The settlement identified by the request's reference.
     Settlement(SdkSettlement),
     /// A lookup found no settlement.
     Unused,
@@ -130,7 +133,7 @@ pub struct SdkSettlement {
     pub state: SdkState,
     /// The transaction that led to the state.
     pub transaction: String,
-    /// The batch of that transaction.
+    /// The batch that contains `transaction`.
     pub batch: Option<u64>,
     /// The id of a trade's terms.
     pub terms: Option<String>,
@@ -154,7 +157,7 @@ pub enum SdkState {
     Expired,
 }
 
-/// A party's name for a settlement.
+/// The reference by which a party identifies a settlement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SdkReference {
     /// The party that chose the reference.
@@ -168,7 +171,7 @@ pub struct SdkReference {
 pub struct SdkBalance {
     /// The amount that the party can spend.
     pub available: SdkAmount,
-    /// The amount that its proposals have locked.
+    /// The amount locked in the party's open proposals.
     pub locked: SdkAmount,
 }
 
@@ -255,12 +258,12 @@ impl SdkResult {
         if let Self::Error(failure) = self { Some(failure) } else { None }
     }
 
-    /// Whether the application can stop repeating the call.
+    /// Returns whether the result is final, so that the application can stop retrying the call.
     pub(crate) fn is_definite(&self) -> bool {
         !matches!(self.name(), "outcome_unknown" | "unavailable" | "cancelled")
     }
 
-    /// `ok`, `repeat`, or the kind of the error.
+    /// Returns a label for the result: `ok`, `repeat`, `malformed`, or the error's kind.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Error(failure) => &failure.kind,

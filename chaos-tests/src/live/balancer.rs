@@ -1,5 +1,5 @@
-//! A TCP load balancer that behaves like a Kubernetes Service: new connections go to the ready nodes in turn, and established
-//! connections stay with their node, even when it is no longer ready.
+//! A TCP load balancer that behaves like a Kubernetes Service: new connections go to the ready nodes round-robin, and
+//! established connections stay with their node, even when it is no longer ready.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,5 +1,5 @@
-//! Clients of a real cluster: they use the SDK, sometimes give up before the answer, retry with the same bytes, and record
-//! the answers.
+//! The clients of a real cluster. They use the SDK, sometimes abandon a request before the response arrives, retry with
+//! the same bytes, and record all responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -29,13 +29,14 @@ use crate::workload::{TradeKind, WorkloadMarket, decoded, signed};
 pub(super) const DEADLINE: Duration = Duration::from_secs(8);
 /// Maximum number of outputs in a read.
 const PAGE: u32 = 500;
-/// Time between two submissions that do not wait for earlier answers: the precision with which recovery is measured.
+/// The interval between probe transactions, which are sent without waiting for earlier responses. It sets the precision
+/// with which recovery is measured.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum number of these that wait for answers at once.
+/// The maximum number of probe transactions in flight.
 const PROBES_MAX: usize = 400;
-/// The journal's client number for all strategies.
+/// The client id under which the journal records the submissions of all contention strategies.
 const STRATEGIES: u64 = 2_000;
-/// How long it may take at the end until every outcome is known.
+/// How long to wait at the end of a run for every outcome to become known.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client workload.
@@ -76,7 +77,7 @@ impl ClientWorkload {
             Self::Groups => &[TradeKind::Group],
             Self::Commands => &[TradeKind::Command],
             Self::Forgeries => &[TradeKind::Forgery],
-            // these have clients of their own
+            // these workloads run their own clients
             Self::Strategies | Self::Policies | Self::Books => &[],
         }
     }
@@ -97,9 +98,10 @@ pub(super) struct ClientContext {
     ignores_answers: AtomicBool,
     /// Whether the background submissions of strategies are blocked.
     is_closed: Mutex<bool>,
-    /// Submissions whose client gave up before the answer.
+    /// Submissions that their client abandoned before the response arrived.
     abandoned: Mutex<Vec<(Ticket, Vec<SignedTransaction>)>>,
-    /// Submissions by strategies, by their first member: a retry belongs to the same call.
+    /// The strategies' submissions, keyed by the id of their first transaction, so that a retry maps to the same
+    /// journal entry.
     by_strategies: Mutex<BTreeMap<TransactionId, Ticket>>,
     findings: Mutex<CheckResults>,
     newest_committed: Mutex<Duration>,
@@ -124,7 +126,7 @@ impl SubmissionJournal for ClientContext {
         !*is_closed
     }
 
-    /// Records a node's answer to a strategy.
+    /// Records a node's response to a strategy's submission.
     fn answered(&self, answers: &[Answer]) {
         let first = answers.first().map(|answer| answer.transaction);
         let Some(ticket) = first.and_then(|first| lock(&self.by_strategies).get(&first).copied()) else { return };
@@ -171,7 +173,7 @@ impl ClientContext {
         self.began.elapsed()
     }
 
-    /// When the newest submission was made that a client knows to be committed.
+    /// Returns the submission time of the most recent transaction that a client knows to be committed.
     pub(super) fn newest_committed(&self) -> Duration {
         *lock(&self.newest_committed)
     }
@@ -214,14 +216,15 @@ impl ClientContext {
         std::mem::take(&mut lock(&self.journal))
     }
 
-    /// Whether a client has to skip its turn. The allowance grows in steps, so that calls come in bursts and still race.
+    /// Returns whether the rate limit requires a client to skip its next call. The allowance grows in steps, so that
+    /// calls come in bursts and still conflict.
     pub(super) fn exceeds_rate(&self) -> bool {
         const STEP_MS: u128 = 250;
         let allowed = |rate: u32| self.now().as_millis().next_multiple_of(STEP_MS) * u128::from(rate) / 1_000;
         self.rate_max.is_some_and(|rate| usize::try_from(allowed(rate)).is_ok_and(|allowed| self.calls() >= allowed))
     }
 
-    /// Number of calls that were begun.
+    /// Returns the number of calls started so far.
     pub(super) fn calls(&self) -> usize {
         lock(&self.journal).operations().len()
     }
@@ -235,8 +238,8 @@ impl ClientContext {
         lock(&self.submitted).contains(transaction)
     }
 
-    /// Records only submissions from now on. Strategies keep submitting in the background, and an answer that arrives after
-    /// the final read of the log would look like a lost transaction.
+    /// Stops recording responses, while still recording submissions. Strategies keep submitting in the background, and
+    /// a response that arrives after the final read of the log would look like a lost transaction.
     pub(super) fn ignore_answers(&self) {
         let _journal = lock(&self.journal);
         self.ignores_answers.store(true, Ordering::Relaxed);
@@ -270,7 +273,7 @@ impl ClientContext {
         lock(&self.journal).invoke(client, self.now(), call)
     }
 
-    /// Returns true if every outcome is known.
+    /// Records a submission's outcomes in the journal. Returns `true` if every outcome is now known.
     fn learn(&self, ticket: Ticket, outcomes: &[Outcome], was_abandoned: bool) -> bool {
         let reported: Vec<Option<ReportedOutcome>> =
             outcomes.iter().map(|outcome| ReportedOutcome::of_outcome(outcome, was_abandoned)).collect();
@@ -315,7 +318,7 @@ impl ClientContext {
     /// Retries submissions with unknown outcomes, with the same bytes, until all are known or the time is up. Skips expired
     /// submissions if the ledger `is_pruned`, because it may no longer know their outcomes.
     pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
-        // a later submission would never get an outcome
+        // block further submissions, because their outcomes would never be resolved
         *lock(&self.is_closed) = true;
         let has_expired = |bytes: &Bytes| {
             ReceivedTransaction::decode(bytes)
@@ -342,18 +345,18 @@ impl ClientContext {
                 });
                 futures::future::join_all(asked).await;
             }
-            // A node may refuse at once.
+            // Avoid a busy loop, because a node may refuse requests immediately.
             sleep(PROBE_INTERVAL).await;
         }
     }
 }
 
-/// A client of all these nodes. It starts with a random one.
+/// Creates a client for all nodes in `access`. The first node that it contacts is chosen at random.
 pub(super) fn connect(access: &Access) -> anyhow::Result<Client> {
     Ok(access.client().deadline(DEADLINE).connect()?)
 }
 
-/// One client that waits for each answer. Ends when the run does.
+/// Runs one closed-loop client, which waits for each response, until the run stops.
 pub(super) async fn trade(context: Arc<ClientContext>, number: u64, client: Client) {
     let think_time = Duration::from_millis(0)..=Duration::from_millis(12);
     while !context.is_stopped() {
@@ -376,7 +379,7 @@ pub(super) async fn trade(context: Arc<ClientContext>, number: u64, client: Clie
 async fn submit(context: &ClientContext, number: u64, client: &Client, members: Vec<Transaction>) {
     let signed = signed(&members);
     let ticket = context.begin(number, &signed);
-    // in 3 of 100 cases the client may leave before the answer
+    // 3% of submissions get a short time limit, so that the client may abandon them before the response arrives
     let time_limit =
         if context.dice.chance(30) { Duration::from_millis(context.dice.between(0..=40)) } else { DEADLINE * 4 };
     let Ok(outcomes) = timeout(time_limit, client.submit_group(&signed)).await else {
@@ -423,7 +426,8 @@ async fn read(context: &ClientContext, number: u64, client: &Client) {
     }
 }
 
-/// Submits continuously without waiting for answers: the first commit after a fault shows when the cluster recovered.
+/// Submits transactions continuously without waiting for responses. The first commit after a fault shows when the
+/// cluster recovered.
 pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec<(Client, Option<MonitoredClient>)>) {
     let permits = Arc::new(Semaphore::new(PROBES_MAX));
     for (client, monitored) in clients.iter().cycle() {
@@ -449,13 +453,13 @@ pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec
     drop(permits.acquire_many(u32::try_from(PROBES_MAX).unwrap_or(u32::MAX)).await);
 }
 
-/// A client that tracks heads: each one must extend the previous one.
+/// Polls the ledger's head until the run stops, and checks that each head extends the previous one.
 pub(super) async fn track_heads(context: Arc<ClientContext>, client: Client) {
     let mut tracker: Option<HeadTracker> = None;
     while !context.is_stopped() {
         sleep(Duration::from_millis(300)).await;
         let Ok(cluster) = client.fetch_cluster().await else { continue };
-        // members come and go; the heads that were seen stay
+        // membership can change, so update the trusted nodes but retain the heads seen so far
         let trusted = TrustedNodes::named_by(&cluster, 1);
         let tracked = tracker.get_or_insert_with(|| HeadTracker::new(trusted.clone()));
         tracked.trust(trusted);
@@ -466,7 +470,7 @@ pub(super) async fn track_heads(context: Arc<ClientContext>, client: Client) {
                 // Start again, so that one fork is reported once.
                 tracker = None;
             }
-            // the node that signed it joined or left in the meantime
+            // the node that signed the head joined or left the cluster in the meantime
             Err(HeadFault::Untrusted(_) | HeadFault::Problem(_)) => {}
         }
     }

@@ -28,34 +28,35 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long a membership change may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum speed at which a node receives the ledger, in bytes per second, with faults and load on the same machine.
+/// The slowest expected rate at which a new node receives the ledger, in bytes per second, with faults and load on the
+/// same machine.
 const COPY_BYTES_PER_SECOND_MIN: u64 = 5 * 1024 * 1024;
 pub(super) const CLUSTER: &str = "chaos";
-/// Small, so that the log is compacted early and nodes that were away need a snapshot.
+/// The nodes' log size limit. It is small, so that the log is compacted early and nodes that were down need a snapshot.
 const LOG_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
-/// A node: a place in the network, a disk, and the member that currently occupies it.
+/// A node slot: a set of network addresses, a disk, and the Raft member that currently uses them.
 #[derive(Debug)]
 pub(super) struct LiveNode {
-    /// The member's number; a new one after its disk was lost.
+    /// The member's node id. A member that has lost its disk rejoins with a new id.
     pub(super) id: u64,
     pub(super) disk: LiveDisk,
     pub(super) process: SupervisedProcess,
-    /// The address on which it listens, behind its proxy.
+    /// The gRPC address on which the node listens, behind its proxy.
     pub(super) grpc: SocketAddr,
     http: SocketAddr,
     proxy: SocketAddr,
     /// The proxy's address as other processes know it.
     advertised: String,
-    /// Whether it is one of the first members.
+    /// Whether the node is one of the cluster's initial members.
     founder: bool,
-    /// Whether it is, or is about to become, a member.
+    /// Whether the node is a Raft member or is about to become one.
     pub(super) member: bool,
     pub(super) clock_offset_ms: i64,
 }
 
 impl LiveNode {
-    /// Gives each of two stopped members the other's place on the network.
+    /// Swaps two stopped members between slots, so that each gets the other's network addresses.
     pub(super) const fn swap_places(&mut self, other: &mut Self) {
         std::mem::swap(&mut self.id, &mut other.id);
         std::mem::swap(&mut self.disk, &mut other.disk);
@@ -63,7 +64,7 @@ impl LiveNode {
     }
 }
 
-/// A process that always starts with the same arguments.
+/// A validator or prover process, which is always restarted with the same arguments.
 #[derive(Debug)]
 struct Daemon {
     process: SupervisedProcess,
@@ -93,7 +94,7 @@ pub(super) struct LiveCluster {
     usual_log: bool,
 }
 
-/// The parts of a cluster.
+/// The configuration of a cluster to start: its binary, directory and processes.
 #[derive(Debug)]
 pub(super) struct ClusterPlan<'a> {
     pub(super) program: &'a Path,
@@ -106,8 +107,8 @@ pub(super) struct ClusterPlan<'a> {
 }
 
 impl LiveCluster {
-    /// Starts the processes, and waits until all nodes and validators know each other. There is one more place than nodes, for a
-    /// member that joins and leaves.
+    /// Starts the processes, and waits until all nodes and validators know each other. Creates one spare node slot, for
+    /// a member that joins and leaves.
     pub(super) async fn start(plan: &ClusterPlan<'_>, links: &Links) -> anyhow::Result<Self> {
         std::fs::create_dir_all(plan.directory)?;
         let (nodes, validators, prover) = (Vec::new(), Vec::new(), None);
@@ -144,7 +145,8 @@ impl LiveCluster {
         Ok(LiveNode { id, disk, process, grpc, http, proxy, advertised, founder, member: founder, clock_offset_ms: 0 })
     }
 
-    /// Creates a place on the network. Also returns its proxy's address, at which others reach it.
+    /// Allocates network addresses for a process and starts its proxy. Also returns the proxy's address, which other
+    /// processes connect to.
     async fn site(&self, place: LinkEnd) -> anyhow::Result<(ProcessAddresses, SocketAddr)> {
         let site =
             self.links.network().site(place).with_context(|| format!("allocating a network address for {place}"))?;
@@ -244,12 +246,12 @@ impl LiveCluster {
         }
     }
 
-    /// Starts the node at this position with the data on its disk.
+    /// Starts the node in the given slot with the existing data on its disk.
     pub(super) fn start_node(&mut self, position: usize) -> io::Result<()> {
         self.start_node_wrapped(&[], position)
     }
 
-    /// Like [`Self::start_node`], through another command that execs the program, such as `nice`.
+    /// Starts a node through a wrapper command that executes the binary, such as `nice`.
     pub(super) fn start_node_wrapped(&mut self, wrapper: &[&str], position: usize) -> io::Result<()> {
         let founders: Vec<String> = self
             .nodes
@@ -271,7 +273,8 @@ impl LiveCluster {
         if !self.usual_log {
             options.push(("--log-bytes-max", LOG_BYTES_MAX.to_string()));
         }
-        // bundles are small here, and most have to meet the validators' faults
+        // Bundles in these tests are small enough for local validation. Disable it on most nodes, so that validator
+        // faults have an effect.
         if node.id != 3 {
             options.push(("--local-validation-bytes", "0".to_owned()));
         }
@@ -325,12 +328,12 @@ impl LiveCluster {
         self.validators.len()
     }
 
-    /// The positions of all members.
+    /// Returns the slots of all Raft members.
     pub(super) fn members(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|position| self.nodes[*position].member).collect()
     }
 
-    /// The addresses for clients: the proxies of the first members.
+    /// Returns the addresses that clients use: the proxies of the initial members.
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().filter(|node| node.founder).map(|node| node.proxy.to_string()).collect()
     }
@@ -340,18 +343,19 @@ impl LiveCluster {
         self.nodes.iter().map(|node| Backend { traffic: node.proxy, http: node.http }).collect()
     }
 
-    /// The nodes' own addresses, without proxies, by position.
+    /// Returns the nodes' direct gRPC addresses, bypassing the proxies, indexed by slot.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.grpc).collect()
     }
 
-    /// Nodes that ended on their own, with the exit status.
+    /// Returns the slot and exit status of each node that exited without being killed.
     pub(super) fn ended(&mut self) -> Vec<(usize, String)> {
         let nodes = self.nodes.iter_mut().enumerate();
         nodes.filter_map(|(position, node)| Some((position, node.process.ended()?.to_string()))).collect()
     }
 
-    /// Processes that ended without a fault that explains it, with descriptions. Restarts them.
+    /// Restarts the processes that exited without an injected fault to explain it, and returns a description of each
+    /// exit.
     pub(super) fn unexplained(&mut self) -> Vec<String> {
         let mut problems = Vec::new();
         for position in 0..self.nodes.len() {
@@ -381,12 +385,12 @@ impl LiveCluster {
         self.members().len() + self.validators.len() + usize::from(self.prover.is_some())
     }
 
-    /// Every node's status, by position; `None` if it does not answer.
+    /// Returns each node's status, indexed by slot, or `None` for a node that does not respond.
     pub(super) async fn statuses(&self) -> Vec<Option<wire::NodeStatus>> {
         statuses(&self.addresses()).await
     }
 
-    /// The position of the node that reports to be leader; of several, the one with the highest term.
+    /// Returns the slot of the leader. If several nodes claim leadership, returns the one with the highest term.
     pub(super) async fn leader(&self) -> Option<usize> {
         let statuses = self.statuses().await;
         let leaders = statuses.iter().enumerate().filter_map(|(position, status)| {
@@ -450,7 +454,8 @@ impl LiveCluster {
         false
     }
 
-    /// Puts a new member with an empty disk at this place: it joins as a learner, then votes. No node may run there.
+    /// Starts a new member with an empty disk in the slot, adds it as a learner, and promotes it to a voter. The slot
+    /// must have no running node.
     pub(super) async fn join_fresh(&mut self, position: usize) -> anyhow::Result<()> {
         let id = self.next_id;
         self.next_id += 1;
@@ -472,13 +477,13 @@ impl LiveCluster {
         Ok(())
     }
 
-    /// Removes the member at this place from the cluster.
+    /// Removes the member in the given slot from the cluster.
     pub(super) async fn remove(&mut self, position: usize) -> anyhow::Result<()> {
         let id = self.nodes.get(position).context("no such node slot")?.id;
         let remove =
             |mut admin: AdminClient<Channel>| async move { admin.remove(wire::NodeRequest { node: id }).await };
         let removed = self.on_leader(remove).await;
-        // the request may fail because an earlier attempt has already removed it
+        // the request may fail because an earlier attempt has already removed the member
         let is_member = self
             .statuses()
             .await
@@ -500,7 +505,7 @@ impl LiveCluster {
         Ok(Client::builder().endpoint(address.to_string()).deadline(Duration::from_secs(20)).connect()?)
     }
 
-    /// Ends all processes and unmounts the disks.
+    /// Kills all processes and unmounts the disks.
     pub(super) async fn end(mut self) {
         self.kill_validators().await;
         self.kill_prover().await;
@@ -514,7 +519,8 @@ impl LiveCluster {
     }
 }
 
-/// The arguments for a role of the program. With `--attached`, it ends together with the runner.
+/// Returns the command-line arguments that run the binary in `role`. `--attached` makes the process exit when the
+/// runner does.
 fn command(role: &str, options: &[(&str, String)]) -> Vec<String> {
     let options = options.iter().map(|(name, value)| format!("{name}={value}"));
     [role.to_owned(), "--attached".to_owned()].into_iter().chain(options).collect()
@@ -524,7 +530,7 @@ fn channel(address: SocketAddr) -> anyhow::Result<Channel> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(STATUS_TIMEOUT).connect_lazy())
 }
 
-/// The status of each node at these addresses; `None` if it does not answer.
+/// Returns the status of the node at each address, or `None` for a node that does not respond.
 async fn statuses(addresses: &[SocketAddr]) -> Vec<Option<wire::NodeStatus>> {
     let asked = addresses.iter().map(|address| async move {
         let mut admin = AdminClient::new(channel(*address).ok()?);

@@ -1,10 +1,11 @@
-//! `chaos check`: runs the workloads and the checks against a running cluster, whose faults come from outside.
+//! `chaos check`: runs the workloads and the checks against an existing cluster, into which the user injects faults.
 //!
 //! ```text
 //! preflight ─► visibility ─► workloads ─► visibility ─► logs, receipts, attestations ─► report
 //!           └► a follower copies each node's log ────┘
 //! ```
-//! The check cannot know whether the faults have ended. So a cluster that does not recover is undecided, not a violation.
+//! The check cannot know whether the faults have ended, so a failure to recover is reported as undecided, not as a
+//! violation.
 
 mod preflight;
 mod visibility;
@@ -42,10 +43,10 @@ use preflight::ClusterStart;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time between two progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The least time that the final steps get on a responsive cluster, however short `wait` is.
+/// The minimum timeout of the final steps on a responsive cluster, even if `wait` is shorter.
 const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
-/// The parameters of a check.
+/// The options of `chaos check`.
 #[derive(Debug, Clone)]
 pub struct DeploymentOptions {
     /// One address for each node.
@@ -178,7 +179,7 @@ impl<'a> DeploymentCheck<'a> {
         }
     }
 
-    /// Stops the workloads and waits for the cluster to recover. Returns the workloads if they ended normally.
+    /// Stops the workloads and waits for the cluster to recover. Returns the workloads if they finished normally.
     async fn finish(&mut self, mut workloads: RunningWorkloads) -> anyhow::Result<Option<RunningWorkloads>> {
         (self.progress)("the workloads have ended: waiting until every node is available and every outcome is known");
         self.context.stop();
@@ -206,7 +207,8 @@ impl<'a> DeploymentCheck<'a> {
         ended.map(|()| Some(workloads))
     }
 
-    /// Stops the followers once they have caught up. Returns the addresses of those that did.
+    /// Waits for the log followers to catch up, then stops them. Returns the addresses of the nodes whose logs were
+    /// read completely.
     async fn catch_up(&mut self) -> Vec<String> {
         (self.progress)("reading the rest of every node's log");
         let limit = self.options.wait.max(STEP_TIMEOUT_MIN);
@@ -230,7 +232,8 @@ impl<'a> DeploymentCheck<'a> {
         complete
     }
 
-    /// Runs the checks that need the log, and returns the log. `complete` are the nodes that were read to their end.
+    /// Runs the checks that need the log, and returns the log. `fully_read` lists the nodes whose logs were read
+    /// completely.
     async fn check_logs(
         &mut self,
         complete: &[String],
@@ -254,7 +257,7 @@ impl<'a> DeploymentCheck<'a> {
             format!("in batch {batch}, another client changed the holdings of this run's parties. Repeat the check")
         } else {
             drop(copies);
-            // These come first, because the ledger may prune what they read.
+            // Check receipts and attestations first, because the ledger may soon prune the data that these checks read.
             self.check_receipts(complete, &log).await?;
             self.check_attestations(&log).await?;
             logs::replay(&log, &self.start, journal, &mut self.findings);

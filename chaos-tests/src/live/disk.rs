@@ -1,4 +1,4 @@
-//! A node's storage: a file system of its own, which can fail, or a plain directory, which cannot.
+//! A node's storage: either a dedicated file system, which supports disk fault injection, or a plain directory.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -16,12 +16,13 @@ use crate::dice::Dice;
 const IMAGE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 /// Extension of an image's file name; the runner's pid comes before it.
 const IMAGE: &str = "image";
-/// Smallest allocation of the filler: a block of the file system.
+/// The file system's block size, which is the smallest allocation used to fill a disk.
 const BLOCK_BYTES: u64 = 4096;
 /// Directory of the log's segments in a node's data directory.
 const LOG: &str = "log";
-/// Shuts a mounted file system down like a power cut: data that is not on the disk yet is lost (`EXT4_IOC_SHUTDOWN` without
-/// flushing the journal). Neither the standard library nor the system's tools offer this call.
+/// A Python script that shuts a mounted file system down as a power cut would, losing unsynced data
+/// (`EXT4_IOC_SHUTDOWN` without flushing the journal). Neither the standard library nor the system's tools offer this
+/// call.
 const SHUTDOWN: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
@@ -53,8 +54,8 @@ pub(super) fn mounted() -> Vec<(PathBuf, u32)> {
     mounts.into_iter().flatten().filter_map(|mount| Some((mount.mount_point, runner(&mount.mount_source?)?))).collect()
 }
 
-/// Unmounts the file systems of runs whose runner is gone without having cleaned up. Thaws them first: a frozen file system
-/// blocks even processes that were killed. Returns where they were mounted.
+/// Unmounts the file systems left behind by runners that exited without cleaning up, and returns their mount points.
+/// Thaws them first, because a frozen file system blocks even killed processes.
 pub(super) fn reclaim() -> Vec<PathBuf> {
     let mut unmounted = Vec::new();
     for (root, runner) in mounted() {
@@ -71,7 +72,7 @@ pub(super) fn reclaim() -> Vec<PathBuf> {
     unmounted
 }
 
-/// The reason why this machine has no disks that can fail; `None` if it has.
+/// Returns the reason why this machine cannot inject disk faults, or `None` if it can.
 pub(super) fn missing() -> Option<String> {
     let probe = std::env::temp_dir().join(format!("seriatim-chaos-probe-{}", std::process::id()));
     let made = LiveDisk::with_file_system(&probe.join("disk")).and_then(|disk| {
@@ -85,18 +86,18 @@ pub(super) fn missing() -> Option<String> {
 }
 
 impl LiveDisk {
-    /// A plain directory.
+    /// Creates a disk backed by a plain directory.
     pub(super) fn plain(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         Ok(Self { root: root.to_owned(), image: None })
     }
 
-    /// A file system of its own, in an image next to its mount point.
+    /// Creates and mounts a dedicated file system, backed by an image file next to the mount point.
     pub(super) fn with_file_system(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         let image = root.with_extension(format!("{}.{IMAGE}", std::process::id()));
         File::create(&image)?.set_len(IMAGE_BYTES)?;
-        // reserve nothing for root, as which the nodes run: a full disk has to be full for them too
+        // the nodes run as root, so reserve no blocks for root; otherwise they could still write to a full disk
         let options = ["-q", "-F", "-m", "0"].map(OsStr::new);
         run("mkfs.ext4", &[&options[..], &[image.as_os_str()]].concat())?;
         let disk = Self { root: root.to_owned(), image: Some(image) };
@@ -119,7 +120,7 @@ impl LiveDisk {
         run("umount", &[self.root.as_os_str()])
     }
 
-    /// Thaws the file system if it is frozen; until then, even a killed process does not end.
+    /// Thaws the file system if it is frozen. While it is frozen, even a killed process cannot exit.
     pub(super) fn release(&self) {
         if self.image.is_some()
             && let Err(error) = self.thaw()
@@ -163,7 +164,7 @@ impl LiveDisk {
         Ok(())
     }
 
-    /// Frees the space again.
+    /// Frees the space that [`Self::fill`] occupied.
     pub(super) fn free(&self) -> io::Result<()> {
         fs::remove_file(self.filler())
     }
@@ -173,7 +174,7 @@ impl LiveDisk {
         run("fsfreeze", &["-f".as_ref(), self.root.as_os_str()])
     }
 
-    /// Lets writes continue.
+    /// Unblocks the writes and syncs that [`Self::freeze`] blocked.
     pub(super) fn thaw(&self) -> io::Result<()> {
         run("fsfreeze", &["-u".as_ref(), self.root.as_os_str()])
     }
@@ -186,8 +187,9 @@ impl LiveDisk {
         }
     }
 
-    /// Flips a bit of the log or of the tables, with equal probability, in a byte that is not zero: reserved space in files is
-    /// zero. Returns where, or `None` if there is no such byte. No process may use the disk.
+    /// Flips a random bit in either the log or the tables, with equal probability. Chooses only non-zero bytes, because
+    /// preallocated space is zero. Returns the location, or `None` if there is no such byte. No process may be using
+    /// the disk.
     pub(super) fn flip_bit(&self, dice: &Dice) -> io::Result<Option<Flipped>> {
         let root = self.data();
         let filled = files(&root)?.into_iter().filter(|file| fs::metadata(file).is_ok_and(|found| found.len() > 0));
@@ -206,7 +208,8 @@ impl LiveDisk {
         Ok(Some(Flipped { what: format!("{name} at byte {place}"), of_log }))
     }
 
-    /// Flips a bit of a live SST file in place, while the node runs. Returns where, or `None` if there is no such file now.
+    /// Flips a bit in one of the running node's current SST files. Returns the location, or `None` if there is no such
+    /// file.
     pub(super) fn flip_table_bit(&self, dice: &Dice) -> io::Result<Option<String>> {
         let flip = || {
             let ledger = self.data().join("ledger");
@@ -220,7 +223,7 @@ impl LiveDisk {
             file.sync_data()?;
             Ok(path.file_name().map(|name| format!("byte {place} of {}", name.display())))
         };
-        // RocksDB creates and deletes files meanwhile
+        // RocksDB creates and deletes files concurrently
         flip().or_else(|error: io::Error| {
             if [io::ErrorKind::NotFound, io::ErrorKind::UnexpectedEof].contains(&error.kind()) {
                 Ok(None)
@@ -231,12 +234,12 @@ impl LiveDisk {
     }
 }
 
-/// The place of a flipped bit.
+/// The location of a flipped bit.
 #[derive(Debug)]
 pub(super) struct Flipped {
     /// The file and the offset, for messages.
     pub(super) what: String,
-    /// Whether it is in the log, which a node reads completely when it starts.
+    /// Whether the bit is in the log, which a node reads completely at startup.
     pub(super) of_log: bool,
 }
 

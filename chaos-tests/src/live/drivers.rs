@@ -31,7 +31,7 @@ use crate::history::{ClientCall, Operation};
 use crate::report::{DriverReport, FaultSpan};
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SdkApplications};
 
-/// The client number of the drivers' transactions.
+/// The client id under which the drivers' transactions are recorded.
 const CLIENT: u64 = 3_000;
 
 /// The drivers of a run. Dropping this value kills them.
@@ -92,8 +92,8 @@ impl LiveDrivers {
 }
 
 impl DriverHistory {
-    /// Checks the calls against the first `batches` batches of a node. Returns the drivers' transactions, which the journal
-    /// lacks, or `None` if the log cannot be read.
+    /// Checks the calls against the first `batches` batches of a node. Returns the drivers' transactions, which are
+    /// missing from the journal, or `None` if the log cannot be read.
     pub(super) async fn check(
         &self,
         node: &Client,

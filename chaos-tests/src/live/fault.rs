@@ -1,4 +1,4 @@
-//! The kinds of faults of a real cluster.
+//! The kinds of faults that can be injected into a cluster of real processes.
 
 use clap::ValueEnum;
 
@@ -92,13 +92,13 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// How often it comes in a round of all kinds.
+    /// Returns how many times this fault is injected in each round of all fault kinds.
     pub(super) const fn times(self) -> usize {
-        // whenever these strike, acknowledged outcomes have to survive: try them at many moments
+        // acknowledged outcomes must survive a power cut at any point in time, so inject power cuts more often
         if matches!(self, Self::PowerCut | Self::PowerCutAll) { 4 } else { 1 }
     }
 
-    /// Whether it needs a disk that can fail.
+    /// Returns whether the fault requires a disk that supports fault injection.
     #[must_use]
     pub const fn needs_disk(self) -> bool {
         matches!(
@@ -114,18 +114,18 @@ impl Fault {
         )
     }
 
-    /// Whether it needs network namespaces.
+    /// Returns whether the fault requires network namespaces.
     #[must_use]
     pub const fn needs_namespaces(self) -> bool {
         matches!(self, Self::PullCable | Self::LoseAddress)
     }
 
-    /// Whether it needs processes with host names.
+    /// Returns whether the fault requires the processes to use host names and DNS.
     pub(super) const fn needs_name_servers(self) -> bool {
         matches!(self, Self::SilentNameServer | Self::KillLeaderAndDns)
     }
 
-    /// Whether it lasts until the network is healed.
+    /// Returns whether this is a network fault that lasts until the network is healed.
     pub(super) const fn disturbs_network(self) -> bool {
         matches!(
             self,
@@ -144,7 +144,8 @@ impl Fault {
         )
     }
 
-    /// Whether it may happen while the network is disturbed. The others need a majority, or load, for what they check.
+    /// Returns whether the fault may be injected during a network fault. The other faults need a majority or a running
+    /// workload for their checks.
     pub(super) const fn may_overlap(self) -> bool {
         matches!(
             self,

@@ -30,7 +30,7 @@ const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// Time between two attempts to connect to a process that is cut off.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The conditions on all links.
+/// The delay, jitter and packet loss that apply to all links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LinkConditions {
     /// Minimum delay in milliseconds.
@@ -56,19 +56,20 @@ struct LinksState {
     cut: BTreeSet<(LinkEnd, LinkEnd)>,
     /// The directions in which the kernel drops packets.
     cut_by_kernel: BTreeSet<(LinkEnd, LinkEnd)>,
-    /// The rules for the connections that the first end opens to the second.
+    /// The firewall rules, keyed by the connection's (opener, acceptor).
     blocked: BTreeMap<(LinkEnd, LinkEnd), FirewallAction>,
-    /// The ends without a network cable or an address.
+    /// The processes whose network cable is unplugged or whose address was removed.
     detached: BTreeSet<LinkEnd>,
     conditions: LinkConditions,
-    /// They name each node by [`node_number`].
+    /// The generated impairments, which identify each node by its [`slot_number`].
     impairments: Impairments,
     /// Number of resets. Each one breaks all connections that were opened before it.
     resets: u64,
 }
 
 impl LinksState {
-    /// The properties of the direction in which `from` sends. A proxy cannot tell a node's connections apart.
+    /// Returns the impairments of the data that `from` sends on the connection. The proxy cannot distinguish a node's
+    /// traffic classes.
     fn properties(&self, connection: (LinkEnd, LinkEnd), from: LinkEnd) -> FlowProperties {
         let (LinkEnd::Node(opener), LinkEnd::Node(acceptor)) = connection else { return FlowProperties::default() };
         let direction = if from == connection.0 { FlowDirection::Requests } else { FlowDirection::Responses };
@@ -81,7 +82,7 @@ impl LinksState {
     }
 }
 
-/// The number of the node at this position in reports.
+/// Returns the one-based number that identifies a node slot in reports.
 pub(super) fn node_number(position: usize) -> u64 {
     u64::try_from(position + 1).unwrap_or(u64::MAX)
 }
@@ -129,8 +130,8 @@ impl Links {
         &self.network
     }
 
-    /// Cuts these directions: in the kernel if that is wanted and possible, otherwise in the proxies. After a cut in the kernel,
-    /// TCP misses its acknowledgements; it does not notice a cut in the proxies.
+    /// Cuts the given link directions in the kernel, if requested and supported, and otherwise in the proxies. A cut in
+    /// the kernel stops TCP acknowledgements, whereas a cut in the proxies is invisible to TCP.
     pub(super) fn cut(&self, directions: &[(LinkEnd, LinkEnd)], by_kernel: bool) -> io::Result<()> {
         for (from, to) in directions {
             let by_kernel = by_kernel && self.network.cut(*from, *to)?;
@@ -149,7 +150,7 @@ impl Links {
         });
     }
 
-    /// Takes a process off the network with one of the network's faults.
+    /// Disconnects a process from the network by calling `fault`, such as [`LiveNetwork::unplug`].
     pub(super) fn detach(&self, end: LinkEnd, fault: fn(&LiveNetwork, LinkEnd) -> io::Result<()>) -> io::Result<()> {
         self.state.send_modify(|state| {
             state.detached.insert(end);
@@ -193,7 +194,8 @@ impl Links {
         self.state.send_modify(|state| state.resets += 1);
     }
 
-    /// Starts a proxy in front of a process, and returns its address. It ends with the runtime.
+    /// Starts a proxy in front of a process, and returns the proxy's address. The proxy runs until the runtime shuts
+    /// down.
     pub(super) async fn proxy(&self, place: LinkEnd, site: &ProcessAddresses) -> io::Result<SocketAddr> {
         let (listener, target) = (TcpListener::bind(site.proxy_address).await?, site.grpc);
         let address = listener.local_addr()?;
@@ -211,7 +213,7 @@ impl Links {
         let links = self.clone();
         let found = tokio::task::spawn_blocking(move || links.network.owner(peer, here)).await;
         let from = found.unwrap_or(LinkEnd::Clients);
-        // if no process listens, the connection ends, like a refused one
+        // if no process is listening, close the connection as if it had been refused
         let Some(far) = self.connect(from, target).await else { return };
         if let Err(error) = near.set_nodelay(true).and(far.set_nodelay(true)) {
             tracing::debug!(%error, "cannot set TCP_NODELAY; small messages may be delayed");
@@ -226,13 +228,13 @@ impl Links {
         let responses = self.pump(connection, place, from, far_in, near_out);
         tokio::select! {
             () = async { tokio::join!(requests, responses); } => {}
-            // the drop of both halves resets both connections
+            // dropping the socket halves resets both connections
             _ = state.wait_for(|state| state.resets != resets || is_rejected(state)) => {}
         }
     }
 
-    /// Connects to a process with another place's source address; `None` if no process listens. While packets are dropped, it
-    /// retries: the caller must not learn of it.
+    /// Connects to `target` with the source address of `from`, or returns `None` if no process is listening. Retries
+    /// while packets are dropped, so that the connecting process sees no error.
     async fn connect(&self, from: LinkEnd, target: SocketAddr) -> Option<TcpStream> {
         loop {
             let attempt = async {
@@ -255,7 +257,8 @@ impl Links {
         }
     }
 
-    /// Carries one direction of a connection until its end is forwarded. `connection` names the end that opened it first.
+    /// Forwards one direction of a connection, up to and including the end of the stream. `connection` is the pair
+    /// (opener, acceptor).
     async fn pump(
         &self,
         connection: (LinkEnd, LinkEnd),
@@ -290,7 +293,7 @@ impl Links {
         }
     }
 
-    /// Reads what is sent, and determines when each chunk arrives.
+    /// Reads chunks from `input`, and queues each with its simulated arrival time.
     async fn read_chunks(
         &self,
         connection: (LinkEnd, LinkEnd),

@@ -18,18 +18,19 @@ use super::network::{LinkEnd, NAME_SERVERS};
 use crate::dice::lock;
 
 const DNS_PORT: u16 = 53;
-/// Sizes and codes of RFC 1035, section 4.
+/// The maximum size of a DNS message over UDP. This and the following constants are from RFC 1035, section 4.
 const MESSAGE_BYTES_MAX: usize = 512;
 const HEADER_BYTES: usize = 12;
 const TYPE_A_CLASS_IN: [u8; 4] = [0, 1, 0, 1];
 const NAME_ERROR: u8 = 3;
 
-/// Arguments: the directory with the configuration, the mount points to detach, `--`, and the command to run.
+/// A shell script that mounts the resolver configuration and runs a command. Its arguments are the configuration
+/// directory, the mount points to detach, `--`, and the command.
 const ENTER_SCRIPT: &str = r#"for file in resolv.conf nsswitch.conf; do mount -n --bind "$0/$file" "/etc/$file" || exit; done
 while [ "$1" != -- ]; do umount -n -c -l "$1" 2>/dev/null; shift; done
 shift; exec "$@""#;
 
-/// The name servers of a run. They stop with the runtime. Clones share them.
+/// A shared handle to the DNS servers of a run. The servers run until the runtime shuts down.
 #[derive(Debug, Clone)]
 pub(super) struct NameServers {
     configuration: String,

@@ -1,5 +1,5 @@
-//! Faults of real clusters, drawn from a seed, one after another; sometimes the network is disturbed at the same time. Each
-//! fault is undone before the next, and the cluster then has to commit again.
+//! Injects a seeded random sequence of faults into a real cluster, sometimes together with a network fault. Each fault
+//! is undone before the next, and the cluster must then commit again.
 
 mod availability;
 mod processes;
@@ -34,13 +34,13 @@ pub(super) use disks::syncs_can_fail;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the cluster may take to commit again after a fault is undone.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node may take to notice that its disk failed or is damaged.
+/// How long a node may take to detect a disk failure or corruption.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often the network is disturbed during a fault that permits it, in thousandths.
+/// The probability, in thousandths, of adding a concurrent network fault to a fault that permits one.
 const OVERLAP_PER_MILLE: u32 = 300;
 
-/// Causes the faults of one run.
+/// Injects the faults of one run into a cluster of real processes.
 pub(super) struct LiveNemesis<'a> {
     pub(super) cluster: &'a mut LiveCluster,
     pub(super) links: Links,
@@ -48,7 +48,7 @@ pub(super) struct LiveNemesis<'a> {
     pub(super) dice: Dice,
     pub(super) spans: Arc<Mutex<Vec<FaultSpan>>>,
     pub(super) findings: CheckResults,
-    /// The network fault that is active during another fault: its number, kind and description.
+    /// The network fault that is active concurrently with another fault, as (span index, kind, description).
     pub(super) overlapping: Option<(usize, Fault, String)>,
     pub(super) balancer: &'a LoadBalancer,
     pub(super) monitor: AvailabilityMonitor,
@@ -61,7 +61,8 @@ pub(super) struct LiveNemesis<'a> {
 }
 
 impl LiveNemesis<'_> {
-    /// Causes one fault, and more while `keep_going` returns true, in rounds of all kinds, each in a random order.
+    /// Injects at least one fault, and continues while `keep_going` returns `true`. Each round injects every kind, in
+    /// random order.
     pub(super) async fn run(&mut self, kinds: &[Fault], keep_going: impl Fn(&ClientContext) -> bool) {
         let mut left: Vec<Fault> = Vec::new();
         while !kinds.is_empty() && (lock(&self.spans).is_empty() || keep_going(&self.context)) {
@@ -91,7 +92,7 @@ impl LiveNemesis<'_> {
         spans.len() - 1
     }
 
-    /// Sets the beginning of the fault to now, without the time that the search for its target took.
+    /// Resets the current fault's start time to now, to exclude the time spent finding its target.
     fn restart_span(&self) {
         if let Some(span) = lock(&self.spans).last_mut() {
             span.begin = self.context.now().as_secs_f64();
@@ -113,7 +114,7 @@ impl LiveNemesis<'_> {
 
     /// Sometimes disturbs the network before another fault, with one of the requested kinds.
     async fn start_overlapping(&mut self, kind: Fault, kinds: &[Fault]) {
-        // without its address, a restarted process cannot listen, and rightly ends
+        // exclude `LoseAddress`: a process that restarts without its address cannot listen, and correctly exits
         let network_faults = |kind: &Fault| kind.disturbs_network() && *kind != Fault::LoseAddress;
         let network_faults: Vec<Fault> = kinds.iter().copied().filter(network_faults).collect();
         let (overlapping, is_drawn) = (self.dice.pick(&network_faults).copied(), self.dice.chance(OVERLAP_PER_MILLE));
@@ -125,7 +126,7 @@ impl LiveNemesis<'_> {
         }
     }
 
-    /// Heals the network.
+    /// Undoes all network faults, and closes the span of the overlapping fault, if any.
     fn heal_network(&mut self) -> anyhow::Result<()> {
         let healed = self.links.heal().context("healing the network");
         if let Some((number, overlapping, detail)) = self.overlapping.take() {
@@ -134,7 +135,7 @@ impl LiveNemesis<'_> {
         healed
     }
 
-    /// Checks that no process ended except through a fault.
+    /// Checks that no process exited except because of an injected fault.
     fn check_no_process_ended(&mut self) {
         self.findings.count_checks(Property::Soundness, self.cluster.processes());
         for what in self.cluster.unexplained() {
@@ -142,7 +143,8 @@ impl LiveNemesis<'_> {
         }
     }
 
-    /// Waits for a commit of a transaction that is submitted from now on: late answers to earlier ones prove nothing.
+    /// Waits until a transaction submitted after this call commits. Late responses to earlier submissions do not show
+    /// that the cluster has recovered.
     async fn await_progress(&mut self, kind: Fault) {
         let begun = self.context.now();
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
@@ -190,7 +192,7 @@ impl LiveNemesis<'_> {
         if self.dice.chance(500) { self.leader().await } else { self.some_member() }
     }
 
-    /// Causes a fault; a network fault lasts for a while.
+    /// Injects a fault and, if it is a network fault, keeps it active for a random duration. Returns a description.
     async fn inject(&mut self, kind: Fault) -> anyhow::Result<String> {
         let detail = self.cause(kind).await?;
         if !kind.disturbs_network() {
@@ -200,7 +202,7 @@ impl LiveNemesis<'_> {
         Ok(format!("{detail}, for {fault_duration:?}"))
     }
 
-    /// Causes a fault, and undoes it unless healing the network does that. Returns a description.
+    /// Applies a fault and returns its description. Also undoes the fault, unless healing the network will undo it.
     async fn cause(&mut self, kind: Fault) -> anyhow::Result<String> {
         match kind {
             Fault::KillLeader => {

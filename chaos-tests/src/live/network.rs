@@ -1,8 +1,8 @@
 //! The network between the processes of a run: a namespace for each, or loopback if namespaces are not available.
 //!
-//! Either way, others reach a process at the address on which its proxy listens. With namespaces, a process's
-//! connections also come from that address, so each process sees every other one at a single address. The kernel can drop what
-//! is sent there, below TCP, which gets no error.
+//! In both modes, a process is reached at the address on which its proxy listens. With namespaces, the process's
+//! outgoing connections also come from that address, so each process sees every other process at a single address. The
+//! kernel can drop packets sent to that address without TCP receiving an error.
 
 mod loopback;
 mod namespaces;
@@ -25,9 +25,9 @@ use super::name;
 pub(super) enum LinkEnd {
     /// All clients, which share one end.
     Clients,
-    /// A node, by its position.
+    /// The node in the given slot.
     Node(usize),
-    /// A validator, by its position.
+    /// The validator with the given index.
     Validator(usize),
     /// The prover's side of a link.
     Prover,
@@ -58,10 +58,10 @@ pub enum NetworkChoice {
 /// The addresses of a process.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ProcessAddresses {
-    /// The address on which it listens.
+    /// The address on which the process serves gRPC.
     pub(super) grpc: SocketAddr,
     pub(super) http: SocketAddr,
-    /// The address on which its proxy listens; port 0 stands for any free port.
+    /// The address on which the process's proxy listens. Port 0 means any free port.
     pub(super) proxy_address: SocketAddr,
 }
 
@@ -73,7 +73,7 @@ pub(super) enum LiveNetwork {
 }
 
 impl LiveNetwork {
-    /// Creates the chosen network. For `Auto` and loopback, also returns why there are no namespaces.
+    /// Creates the chosen network. If that is loopback, also returns the reason why namespaces are not used.
     pub(super) fn choose(choice: NetworkChoice) -> io::Result<(Self, Option<String>)> {
         let loopback = || Self::Loopback(Loopback::default());
         match choice {
@@ -110,7 +110,8 @@ impl LiveNetwork {
         }
     }
 
-    /// The command that starts a program at this place. The resulting process is the program itself.
+    /// Returns the command that starts `executable` in the network of `link_end`. No wrapper process remains, so the
+    /// child's pid is that of the executable.
     pub(super) fn command(&self, place: LinkEnd, program: &Path) -> Vec<OsString> {
         match self {
             Self::Loopback(_) => vec![program.into()],
@@ -118,7 +119,7 @@ impl LiveNetwork {
         }
     }
 
-    /// Records which process runs at a place.
+    /// Records the id of the process that runs at `link_end`.
     pub(super) fn register_process(&self, pid: u32, place: LinkEnd) {
         match self {
             Self::Loopback(loopback) => loopback.register_process(pid, place),
@@ -126,7 +127,7 @@ impl LiveNetwork {
         }
     }
 
-    /// The place at the other end of a connection.
+    /// Identifies the process that opened a connection to a proxy.
     pub(super) fn owner(&self, peer: SocketAddr, here: SocketAddr) -> LinkEnd {
         match self {
             Self::Loopback(loopback) => loopback.owner(peer, here),
@@ -134,7 +135,8 @@ impl LiveNetwork {
         }
     }
 
-    /// The address to use as source for connections that are carried for this place, if it matters.
+    /// Returns the source address for connections that a proxy forwards on behalf of `link_end`, or `None` if any
+    /// address will do.
     pub(super) fn source(&self, place: LinkEnd) -> Option<IpAddr> {
         match self {
             Self::Loopback(_) => None,
@@ -142,12 +144,12 @@ impl LiveNetwork {
         }
     }
 
-    /// Whether the kernel can drop packets between two places.
+    /// Returns whether the kernel can drop packets between two processes.
     pub(super) const fn can_cut(&self) -> bool {
         matches!(self, Self::Namespaces(_))
     }
 
-    /// Drops everything that is sent from one place to the other. Returns false if the kernel cannot do it.
+    /// Makes the kernel drop all packets from `from` to `to`. Returns `false` if that is not supported.
     pub(super) fn cut(&self, from: LinkEnd, to: LinkEnd) -> io::Result<bool> {
         match self {
             Self::Loopback(_) => Ok(false),
@@ -155,7 +157,7 @@ impl LiveNetwork {
         }
     }
 
-    /// Pulls a place's network cable.
+    /// Simulates unplugging a process's network cable.
     pub(super) fn unplug(&self, place: LinkEnd) -> io::Result<()> {
         match self {
             Self::Loopback(_) => Err(io::ErrorKind::Unsupported.into()),
@@ -163,7 +165,7 @@ impl LiveNetwork {
         }
     }
 
-    /// Removes a place's network address.
+    /// Removes a process's network address.
     pub(super) fn take_address(&self, place: LinkEnd) -> io::Result<()> {
         match self {
             Self::Loopback(_) => Err(io::ErrorKind::Unsupported.into()),

@@ -22,8 +22,8 @@ pub(super) async fn start(access: &Access, dice: Dice, began: Instant) -> anyhow
     Box::pin(PolicyWorkload::start(environment)).await.context("starting the clients that rotate keys")
 }
 
-/// Checks the history against the first `batches` batches of a node. Returns the workload's operations, which the journal
-/// lacks, and writes them into the directory.
+/// Checks the history against the first `batches` batches of a node. Returns the workload's operations, which are
+/// missing from the journal, and writes them into the directory.
 pub(super) async fn check(
     workload: PolicyWorkload,
     node: &Client,

@@ -1,4 +1,5 @@
-//! A process under faults: it is stopped, frozen, killed and restarted, and any other end is recorded.
+//! Supervises a child process during fault tests: stops, freezes, kills and restarts it, and records any unexpected
+//! exit.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -12,14 +13,14 @@ use tokio::time::timeout;
 /// How long a process may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A process and its command.
+/// A restartable child process whose unexpected exits are recorded.
 #[derive(Debug)]
 pub(super) struct SupervisedProcess {
-    /// The program, after the words of any command that starts it.
+    /// The command line: any launcher command and its arguments, followed by the path of the binary.
     command: Vec<OsString>,
     log: PathBuf,
     child: Option<ChildProcess>,
-    /// Descriptions of ends that no fault explains.
+    /// Descriptions of the exits that no injected fault explains.
     unexplained: Vec<String>,
 }
 
@@ -29,8 +30,8 @@ impl SupervisedProcess {
         Self { command, log, child: None, unexplained: Vec::new() }
     }
 
-    /// Starts it. It also ends when the runner does, because it watches for the end of its input.
-    /// `wrapper` is empty, or a command such as `nice` that execs the program.
+    /// Starts the process. The process watches for the end of its standard input, so it exits when the runner does.
+    /// `wrapper` is either empty or a command, such as `nice`, that executes the binary.
     pub(super) fn start(&mut self, wrapper: &[String], arguments: &[String]) -> io::Result<()> {
         let (program, before) = self.command.split_last().ok_or(io::ErrorKind::InvalidInput)?;
         let mut words =
@@ -50,7 +51,7 @@ impl SupervisedProcess {
         }
     }
 
-    /// SIGKILL. An earlier end counts as unexplained.
+    /// Kills the process with SIGKILL. Records an unexpected exit if the process had already exited.
     pub(super) async fn kill(&mut self) {
         if let Some(status) = self.ended() {
             self.unexplained.push(format!("had exited ({status}) before it was killed"));
@@ -58,24 +59,24 @@ impl SupervisedProcess {
         self.kill_if_running().await;
     }
 
-    /// SIGKILL for a process that may have ended on its own, for a known reason.
+    /// Kills the process with SIGKILL if it is still running. Use this when an earlier exit would be expected.
     pub(super) async fn kill_if_running(&mut self) {
         if let Some(child) = self.child.take() {
             child.kill().await;
         }
     }
 
-    /// SIGSTOP: it is suspended and keeps its files and connections open.
+    /// Suspends the process with SIGSTOP. Its files and connections stay open.
     pub(super) fn freeze(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets a frozen process continue, by SIGCONT.
+    /// Resumes a suspended process with SIGCONT.
     pub(super) fn thaw(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// SIGTERM: an orderly stop. Returns false if it had to be killed.
+    /// Stops the process gracefully with SIGTERM. Returns `false` if it did not stop in time and had to be killed.
     pub(super) async fn stop(&mut self) -> bool {
         self.signal(Signal::TERM);
         let Some(child) = &mut self.child else { return true };
@@ -89,7 +90,7 @@ impl SupervisedProcess {
         stopped.is_ok()
     }
 
-    /// Returns descriptions of the unexplained ends since the last call. A process that has ended counts as not running.
+    /// Returns descriptions of the unexpected exits since the last call, and marks an exited process as not running.
     pub(super) fn unexplained(&mut self) -> Vec<String> {
         if let Some(status) = self.ended() {
             self.unexplained.push(format!("exited unexpectedly ({status})"));
@@ -98,19 +99,19 @@ impl SupervisedProcess {
         self.unexplained.drain(..).map(|what| format!("{what}: {words}")).collect()
     }
 
-    /// The exit status if it has ended on its own; from then on it counts as not running.
+    /// Returns the exit status if the process has exited by itself, and marks it as not running.
     pub(super) fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.exit_status()?;
         self.child = None;
         Some(status)
     }
 
-    /// Whether the end of its log has these words.
+    /// Returns whether the last lines of the process's log contain `text`.
     pub(super) fn log_contains(&self, words: &str) -> bool {
         last_lines(&self.log, 12).iter().any(|line| line.contains(words))
     }
 
-    /// The last three lines of its log, for messages.
+    /// Returns the last three lines of the process's log, for error messages.
     pub(super) fn log_tail(&self) -> String {
         last_lines(&self.log, 3).join(" | ")
     }

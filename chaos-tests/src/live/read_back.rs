@@ -1,4 +1,4 @@
-//! Reads the order back from every node at the end of a run.
+//! Reads the log back from every node at the end of a run, and compares the results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,18 +16,18 @@ use crate::history::{ClientCall, Operation};
 
 /// How long nodes may take to agree when no fault is active.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// An update stream without any message for this long has failed.
+/// The time without any message after which an update stream is considered failed.
 pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
-/// How far the clocks of a run may be off, in milliseconds, except for one.
+/// The largest clock error in a run, in milliseconds. A single clock may exceed it.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// Number of receipts to verify per node.
 const RECEIPTS: usize = 12;
-/// Number of transactions that a message names.
+/// The maximum number of transaction ids listed in a violation message.
 const NAMED_MAX: usize = 3;
 
 /// A batch as one node reports it: its head, its outcomes, and its change of the configuration.
 pub(super) type ReportedBatch = (Head, Vec<OutcomeRecord>, Option<ConfigurationChange>);
-/// Batches in ascending order.
+/// The log as one node reports it, with batches in ascending order.
 pub(super) type ReportedOrder = Vec<ReportedBatch>;
 
 /// Waits until all nodes have the same head.
@@ -59,7 +59,7 @@ pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
     }
 }
 
-/// Reads the order from a node, up to this head.
+/// Reads a node's log up to the head `target`.
 pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<ReportedOrder> {
     let mut reported: ReportedOrder = Vec::new();
     while reported.len() < usize::try_from(target.batch)? {
@@ -83,14 +83,15 @@ pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<R
     Ok(reported)
 }
 
-/// The change of the configuration in a batch without transactions. Updates do not contain it.
+/// Fetches the configuration change of a batch without transactions. It is read from the evidence stream, because
+/// updates omit it.
 pub(super) async fn change(node: &Client, batch: u64) -> anyhow::Result<Option<ConfigurationChange>> {
     let mut evidence = node.evidence(batch).await?;
     let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence stream timed out")?;
     Ok(record.context("the evidence stream ended")??.change)
 }
 
-/// Adds the transactions to the order; they come from the journal, because nodes report only outcomes.
+/// Combines the reported outcomes with the transactions from the journal, because nodes report only outcomes.
 pub(super) fn with_transactions(
     reported: &[ReportedBatch],
     operations: &[Operation],
@@ -147,7 +148,7 @@ pub(super) fn compare(copies: &[(String, ReportedOrder)], findings: &mut CheckRe
     union.into_values().map(|(_, batch)| batch.clone()).collect()
 }
 
-/// The first few of these transactions, for a message.
+/// Lists the first few transaction ids of `records`, for a violation message.
 pub(super) fn named(records: &[OutcomeRecord]) -> String {
     let ids: Vec<String> = records.iter().take(NAMED_MAX).map(|record| record.transaction.to_string()).collect();
     match records.len() {
@@ -158,7 +159,8 @@ pub(super) fn named(records: &[OutcomeRecord]) -> String {
     }
 }
 
-/// Checks that log time is never far in the future: most clocks are off by some seconds only.
+/// Checks that log time is never far in the future. It should not be, because a majority of the clocks are off by only
+/// a few seconds.
 pub(super) fn check_log_time(reported: &[ReportedBatch], findings: &mut CheckResults) {
     findings.count_checks(Property::LogTime, reported.len());
     let latest = SystemClock.unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);

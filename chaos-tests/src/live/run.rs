@@ -1,4 +1,4 @@
-//! A complete run, from the first process to the verdicts.
+//! `chaos run`: starts a cluster of real processes, injects faults under load, and checks the results.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -35,7 +35,7 @@ use crate::report::{FaultSpan, LiveReport, RunSettings};
 use crate::workload::WorkloadMarket;
 use crate::workload::books::Bookkeeping;
 
-/// Limit for a run that continues until its number of calls is reached, as a multiple of its duration.
+/// The maximum factor by which a run may exceed its duration to reach the minimum number of client calls.
 const DURATION_FACTOR_MAX: u32 = 4;
 
 /// The parameters of a run.
@@ -45,9 +45,10 @@ pub struct LiveOptions {
     pub program: PathBuf,
     /// Determines the sequence of faults. Their targets and the clients' calls also depend on the processes' timing.
     pub seed: u64,
-    /// How long faults happen.
+    /// How long faults are injected.
     pub duration: Duration,
-    /// Minimum number of calls by clients: faults continue until it is reached, but at most four times as long.
+    /// The minimum number of client calls. Fault injection continues until it is reached, for at most four times
+    /// `duration`.
     pub operations: usize,
     /// Number of voting nodes.
     pub nodes: usize,
@@ -55,10 +56,10 @@ pub struct LiveOptions {
     pub validators: usize,
     /// Whether a prover attests the batches during the run.
     pub prover: bool,
-    /// Whether nodes keep as much of their log as in production. Otherwise they keep so little that a node that was away needs a
+    /// Whether nodes use the default log size limit. Otherwise, the limit is so small that a node that was down needs a
     /// snapshot.
     pub usual_log: bool,
-    /// Number of clients; each waits for its answers.
+    /// The number of concurrent clients. Each waits for a response before its next call.
     pub clients: usize,
     /// The clients' workloads.
     pub workloads: Vec<ClientWorkload>,
@@ -79,7 +80,7 @@ pub struct LiveOptions {
 /// Called with progress messages, one line each.
 pub type ProgressLog<'a> = &'a (dyn Fn(&str) + Sync);
 
-/// The reason why a run has no result.
+/// An error that prevented a run from producing a report.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct LiveFault(#[from] anyhow::Error);
@@ -93,7 +94,8 @@ pub fn run(options: &LiveOptions, progress: ProgressLog<'_>) -> Result<LiveRepor
     Ok(ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
 }
 
-/// Needs a thread of its own, because it moves to another network, together with all threads that it starts.
+/// Creates the run's network and runs the cluster in it. Must be called on a dedicated thread, because that thread and
+/// every thread that it spawns move to the new network namespace.
 fn on_network(options: &LiveOptions, progress: ProgressLog<'_>) -> anyhow::Result<LiveReport> {
     let (network, why_not) = LiveNetwork::choose(options.network).context("creating network namespaces")?;
     network.enter().context("entering the network")?;
@@ -112,7 +114,7 @@ async fn run_cluster(
     progress: ProgressLog<'_>,
 ) -> anyhow::Result<LiveReport> {
     let dice = Dice::new(options.seed);
-    // clients draw in an unpredictable order, so the faults need a sequence of their own
+    // clients draw random numbers in an unpredictable order, so the faults need a separate generator
     let fault_dice = dice.branch();
     let network_name = network.name();
     let name_servers = match no_namespaces {
@@ -155,7 +157,7 @@ async fn run_cluster(
     };
     let ended = tokio::select! {
         ended = Box::pin(under_faults(options, &faults, (&dice, fault_dice), &links, &mut cluster, setting, progress)) => ended,
-        // the run then has no result, but its file systems are still unmounted
+        // an interrupted run has no result, but its file systems are still unmounted
         () = interruption => Err(anyhow::anyhow!("interrupted")),
     };
     cluster.end().await;
@@ -172,7 +174,7 @@ async fn interrupted() {
     };
     tokio::select! {
         () = terminated => {}
-        // on an error, this signal cannot be received
+        // an error means that SIGINT cannot be received, so this branch is disabled
         Ok(()) = tokio::signal::ctrl_c() => {}
     }
 }

@@ -1,7 +1,8 @@
-//! Traders who settle with the SDK's strategies, each out of one position, while faults strike the cluster.
+//! Traders that settle with the SDK's contention strategies, each starting from one position, while faults are
+//! injected.
 //!
-//! Their answers must be true: a settlement that is reported as settled is in the order, and one that is reported as failed
-//! did not happen. After the faults, every strategy has to settle again.
+//! The strategies' results must be correct: a settlement reported as settled is in the log, and one reported as failed
+//! never committed. After the faults, every strategy must settle again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -43,11 +44,11 @@ struct LiveSeller {
     strategy: Arc<dyn Strategy>,
 }
 
-/// The answers that traders got.
+/// The settlement results that the SDK reported to the traders.
 #[derive(Debug, Default)]
 struct TraderResults {
     settled: BTreeMap<TermsId, TransactionId>,
-    /// With the error.
+    /// The terms that were reported as not settled, each with its error message.
     not_settled: BTreeMap<TermsId, String>,
 }
 
@@ -113,7 +114,7 @@ impl StrategyTraders {
         }))
     }
 
-    /// Lets everybody trade until the run ends.
+    /// Runs all traders until the run stops.
     pub(super) async fn trade(self: Arc<Self>, context: Arc<ClientContext>) {
         let traders = self.sellers.iter().flat_map(|seller| (0..TRADERS).map(move |_| seller));
         let trade = async |seller: &LiveSeller| {
@@ -122,7 +123,7 @@ impl StrategyTraders {
                 if context.exceeds_rate() {
                     continue;
                 }
-                // `sell` has recorded a failure
+                // `sell` has already recorded any failure
                 drop(self.sell(seller, i128::from(context.between(1..=1_000))).await);
             }
         };
@@ -153,8 +154,8 @@ impl StrategyTraders {
         result
     }
 
-    /// Checks after the faults that every strategy settles again. Returns the length of the order at that time, before anything
-    /// with an unknown outcome is sent again.
+    /// Checks that every strategy settles again after the faults. Returns the log size at that point, before
+    /// submissions with unknown outcomes are retried.
     pub(super) async fn recover(&self, findings: &mut CheckResults) -> anyhow::Result<Sequence> {
         let sales = self
             .sellers
@@ -175,15 +176,16 @@ impl StrategyTraders {
         Ok(self.client.position(Consistency::Linearizable).await?.size)
     }
 
-    /// Compares the traders' answers with the journal.
+    /// Compares the results reported to the traders with the journal.
     pub(super) fn check(&self, operations: &[Operation], ordered: Sequence, findings: &mut CheckResults) {
         lock(&self.results).check(operations, ordered, findings);
     }
 }
 
 impl TraderResults {
-    /// Another check proves that the outcomes in the journal are those of the order. Transactions from place `ordered` on may
-    /// have been sent again after the run, so they do not contradict a failed settlement.
+    /// Compares the results with the journal, whose outcomes another check verifies against the log. Transactions at or
+    /// after `log_size_before_retries` may have been retried after the run, so they do not contradict a failed
+    /// settlement.
     fn check(&self, operations: &[Operation], ordered: Sequence, findings: &mut CheckResults) {
         let known = order::acknowledged(operations);
         let place_of = |id: &TransactionId| {
@@ -210,7 +212,7 @@ impl TraderResults {
     }
 }
 
-/// A client whose submissions to these nodes are in the journal.
+/// Creates a client whose submissions to `nodes` are recorded in the journal.
 pub(super) fn recorded(
     context: &Arc<ClientContext>,
     client: ClientBuilder,
@@ -220,7 +222,7 @@ pub(super) fn recorded(
     Ok(nodes.fold(client, |client, node| client.node(node)).deadline(DEADLINE).sign_observed_head(true).connect()?)
 }
 
-/// Compares the books of those who swap with the journal, whose outcomes another check proves.
+/// Compares the swap traders' books with the journal, whose outcomes another check verifies against the log.
 pub(super) fn check_swaps(
     swaps: &SwapTraders,
     operations: &[Operation],

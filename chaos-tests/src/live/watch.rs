@@ -1,4 +1,4 @@
-//! Polls the nodes' status during a run. The report shows it, and no check depends on it.
+//! Polls the nodes' status during a run. The results appear in the report, but no check depends on them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl StatusPoller {
         loop {
             ticks.tick().await;
             let at = context.now().as_secs_f64();
-            // A response may have waited for a frozen node, so it counts from its arrival.
+            // Timestamp a response when it arrives, because the request may have waited for a frozen node.
             let point =
                 self.poll().await.map(|point| NodePoint { at: context.now().as_secs_f64(), ..point }).unwrap_or_else(
                     || {

@@ -15,9 +15,9 @@ use crate::check::{CheckResults, Property, to_registers_edn};
 use crate::history::{self, Journal};
 use crate::workload::{SwapTraders, WorkloadMarket};
 
-/// The journal's client number for the submissions that measure outages.
+/// The client id under which the journal records the probe transactions that measure outages.
 const PROBING_CLIENT: u64 = 1_000;
-/// The journal's client number for the submissions through the load balancer.
+/// The client id under which the journal records submissions through the load balancer.
 const BALANCED_CLIENT: u64 = 1_001;
 
 /// The clients of a run. Dropping this value aborts them.

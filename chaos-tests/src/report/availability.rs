@@ -15,9 +15,9 @@ use crate::history::Operation;
 pub struct Outage {
     /// The node that did not respond; `None` for the cluster.
     pub node: Option<String>,
-    /// When it began, in seconds since the start of the run.
+    /// When the outage began, in seconds since the start of the run.
     pub begin: f64,
-    /// When it ended or was last observed.
+    /// When the outage ended or was last observed, in seconds since the start of the run.
     pub end: f64,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Display for Outage {
 /// A change of the leader.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LeaderChange {
-    /// When it was observed, in seconds since the start of the run.
+    /// When the change was observed, in seconds since the start of the run.
     pub at: f64,
     /// The node id of the previous leader.
     pub from: u64,
@@ -48,7 +48,7 @@ impl fmt::Display for LeaderChange {
     }
 }
 
-/// The outages of the nodes, and those of the cluster while it was `loaded`.
+/// Returns the outages of individual nodes, and the cluster-wide outages during `load_period`.
 pub(super) fn outages(operations: &[Operation], tracks: &[NodeTrack], loaded: &Range<Duration>) -> Vec<Outage> {
     let committed = operations.iter().filter(|operation| answers(operation).any(|it| it == ClientOutcome::Committed));
     let commits = committed.filter_map(|operation| operation.answered);
@@ -76,7 +76,8 @@ pub(super) fn outages(operations: &[Operation], tracks: &[NodeTrack], loaded: &R
     outages
 }
 
-/// The changes of the leader that most responding nodes name. A deposed leader's own claim therefore does not count.
+/// Returns the leader changes, where the leader is the node that a majority of the responding nodes report. A deposed
+/// leader's own claim therefore does not count.
 pub(super) fn leader_changes(tracks: &[NodeTrack]) -> Vec<LeaderChange> {
     let mut points: Vec<_> = tracks
         .iter()
@@ -100,7 +101,8 @@ pub(super) fn leader_changes(tracks: &[NodeTrack]) -> Vec<LeaderChange> {
 mod tests {
     use super::*;
 
-    /// One character per second: the leader that the node names, or `-` while it is down.
+    /// Builds a node's timeline from one character per second: the id of the leader that it reports, or `-` while it is
+    /// down.
     fn track(name: &str, views: &str) -> NodeTrack {
         let point = |(second, view): (u32, char)| NodePoint {
             at: f64::from(second),

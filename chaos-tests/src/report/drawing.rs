@@ -1,10 +1,10 @@
-//! Charts over the time of a run: rows above one another that share one time axis.
+//! Draws a run's timeline as SVG, in stacked rows that share one time axis.
 
 use std::fmt::Write as _;
 
-/// Width of a drawing, in its own units.
+/// The width of the chart, in SVG units.
 const WIDTH: f64 = 1_120.0;
-/// Margins for the names on the left and for the last label on the right.
+/// The left margin, which holds the row names. `RIGHT_MARGIN` leaves room for the last axis label.
 const LEFT: f64 = 150.0;
 const RIGHT: f64 = 20.0;
 /// Height of the time axis below the rows.
@@ -27,11 +27,11 @@ pub(super) struct Bar {
     pub(super) tooltip: String,
 }
 
-/// A line over time.
+/// The points and style of one line in a time chart.
 pub(super) struct TimeSeries {
     pub(super) points: Vec<(f64, f64)>,
     pub(super) color: &'static str,
-    /// Whether the space below it is filled.
+    /// Whether the area below the line is filled.
     pub(super) filled: bool,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Svg {
     seconds: f64,
     body: String,
     bottom: f64,
-    /// Bands in the background of every row of lines.
+    /// Shaded time spans drawn behind every line chart.
     bands: Vec<Bar>,
 }
 
@@ -83,7 +83,7 @@ impl Svg {
         self.push(format_args!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{text}</text>"));
     }
 
-    /// Adds a row of lines with a scale of its own, in front of the bands.
+    /// Adds a line chart with its own vertical scale, drawn over the background bands.
     pub(super) fn lines(&mut self, name: &str, unit: &str, height: f64, scale: AxisScale, lines: &[TimeSeries]) {
         let (top, bottom) = (self.bottom + GAP, self.bottom + GAP + height);
         for (begin, end, color) in self.bands.iter().map(|band| (band.begin, band.end, band.color)).collect::<Vec<_>>()
@@ -131,7 +131,7 @@ impl Svg {
         self.bottom = bottom;
     }
 
-    /// Adds a named lane of bars, with ticks at some times.
+    /// Adds a labelled row of bars, with a tick mark at each time in `ticks`.
     pub(super) fn lane(&mut self, name: &str, bars: &[Bar], ticks: &[f64]) {
         let top = self.bottom + 3.0;
         self.label(LEFT - 8.0, top + LANE - 4.0, "end", name);
@@ -184,7 +184,7 @@ impl Svg {
     }
 }
 
-/// The next round number that is not smaller.
+/// Rounds `value` up to a round number that suits the top of an axis.
 fn nice(value: f64, scale: AxisScale) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     match scale {

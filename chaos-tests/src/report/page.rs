@@ -1,4 +1,4 @@
-//! The HTML page of a run: one self-contained file.
+//! Renders a fault test's report as a single, self-contained HTML file.
 
 use super::drawing::{AxisScale, Bar, Svg, TimeSeries, escape};
 use super::{CheckVerdict, FaultSpan, LiveReport, NodePoint, NodeTrack, RunResult};
@@ -64,7 +64,7 @@ fn state_color(state: &str) -> &'static str {
     STATES.iter().find(|(word, _)| state.starts_with(word)).map_or("#8b949e", |(_, color)| color)
 }
 
-/// Renders the page of a run.
+/// Renders the report as an HTML document.
 #[must_use]
 pub fn page(report: &LiveReport) -> String {
     let setting = &report.setting;
@@ -187,7 +187,7 @@ fn drawing(report: &LiveReport) -> String {
         tooltip: format!("{}: {}", fault.name, fault.detail),
     };
     let mut drawing = Svg::new(report.seconds, report.faults.iter().map(bar).collect());
-    // a slice without answers has no latency
+    // a time slice without responses has no latency
     let answered = |slice: &&super::Slice| slice.max_ms > 0.0;
     let line = |value: fn(&super::Slice) -> f64, color, filled| TimeSeries {
         points: report.slices.iter().filter(answered).map(|slice| (slice.at, value(slice))).collect(),
@@ -235,7 +235,7 @@ fn states(track: &NodeTrack, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
         left.state == right.state && left.node == right.node && left.term == right.term
     };
     let mut bars: Vec<Bar> = Vec::new();
-    // a place that no node has occupied yet is not down
+    // a slot is not shown as down before any node has occupied it
     let first_seen =
         track.points.iter().position(|point| point.term > 0 || point.leader > 0).unwrap_or(track.points.len());
     for group in track.points.get(first_seen..).unwrap_or_default().chunk_by(same) {

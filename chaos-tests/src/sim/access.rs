@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status};
 use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 
-/// Messages of a stream that have arrived and wait for their reader.
+/// The maximum number of stream messages buffered for a reader.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Falsifies a batch record on its way from a node.
@@ -37,9 +37,9 @@ pub struct SimNodeApi {
     cluster: SimCluster,
     here: Address,
     node: NodeId,
-    /// Falsifies batch records, to simulate an attacker between the two.
+    /// Falsifies batch records, to simulate an attacker between the client and the node.
     tamper: Option<RecordTamper>,
-    /// Its certificate.
+    /// The client's identity, as established by its TLS certificate.
     peer: Peer,
 }
 
@@ -50,14 +50,14 @@ impl fmt::Debug for SimNodeApi {
 }
 
 impl SimNodeApi {
-    /// The connection from an address to a node, with a certificate that reads everything.
+    /// Creates a connection from `client_address` to a node, with an auditor certificate that may read everything.
     #[must_use]
     pub fn new(network: &SimNetwork, cluster: &SimCluster, here: &Address, node: NodeId) -> Self {
         let (network, cluster) = (network.clone(), cluster.clone());
         Self { network, cluster, here: here.clone(), node, tamper: None, peer: Peer::Known(Role::Auditor) }
     }
 
-    /// The same connection of a member, who needs passes on a private ledger.
+    /// Removes the client's certificate, so that it needs read credentials on a private ledger.
     #[must_use]
     pub(super) fn without_certificate(self) -> Self {
         Self { peer: Peer::Unknown, ..self }
@@ -69,24 +69,24 @@ impl SimNodeApi {
         request
     }
 
-    /// The same connection with an attacker in between.
+    /// Adds an attacker that falsifies the batch records on this connection.
     #[must_use]
     pub fn tampered(self, tamper: RecordTamper) -> Self {
         Self { tamper: Some(tamper), ..self }
     }
 
-    /// Sends a request to the node; returns its API.
+    /// Carries a request over the simulated network, and returns the node's task group and API.
     async fn send_request(&self, request: &impl Message) -> Result<(TaskGroup, Api), Problem> {
         let there = &self.cluster.address(self.node);
         if !self.network.hop(&self.here, there, None, &request.encode_to_vec()).await {
-            // a lost request means silence: the caller's timeout ends the wait
+            // a lost request gets no response, so wait until the caller times out
             std::future::pending::<()>().await;
         }
         let refused = || Problem::new(ProblemKind::Unreachable, "nobody listens there");
         self.cluster.api(self.node).ok_or_else(refused)
     }
 
-    /// Sends an answer back.
+    /// Carries a response back over the simulated network. Never completes if the response is lost.
     async fn send_response(&self, answer: &[u8]) {
         if !self.network.hop(&self.cluster.address(self.node), &self.here, None, answer).await {
             std::future::pending::<()>().await;
@@ -106,7 +106,7 @@ impl SimNodeApi {
         answer.map_err(|status| Problem::from(&status))
     }
 
-    /// Opens a stream of answers, which arrive in order until the connection breaks.
+    /// Opens a stream of responses, which arrive in order until the connection breaks.
     pub(super) async fn open<Q, A, S, F>(
         self,
         request: Q,
@@ -142,7 +142,7 @@ impl SimNodeApi {
         })
     }
 
-    /// Carries a stream's answers to the client in order, whether or not it reads them yet.
+    /// Delivers a stream's responses to the client in order, even if the client is not reading them yet.
     async fn relay_responses<A: Message>(
         self,
         mut responses: impl stream::Stream<Item = Result<A, Status>> + Unpin,
@@ -165,7 +165,7 @@ impl SimNodeApi {
     }
 }
 
-/// The error after a broken connection: the request may have arrived.
+/// Returns the error for a broken connection. The request may still have reached the node.
 fn broken() -> Problem {
     Problem::from(&Status::unavailable("the connection broke"))
 }

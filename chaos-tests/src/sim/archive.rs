@@ -1,7 +1,8 @@
-//! A pruning ledger's archive: the production backup job and archive reader, on simulated nodes and storage.
+//! Simulates the archive of a pruning ledger, by running the production backup job and archive reader on simulated
+//! nodes and storage.
 //!
-//! Deliberately absent: the writer's claim and expiry, which `cli/backup/src/model.rs` simulates, and backfill from snapshots,
-//! which needs RocksDB.
+//! The writer's claim and expiry are simulated in `cli/backup/src/model.rs` instead. Backfill from snapshots is not
+//! simulated, because it needs RocksDB.
 
 mod store;
 mod source;
@@ -41,7 +42,7 @@ fn address() -> Address {
     Address::new("backup:7700")
 }
 
-/// A backup process and its repository. Clones share them.
+/// A shared handle to a simulated backup process and its repository.
 #[derive(Debug, Clone)]
 pub struct SimArchive {
     world: Simulation,
@@ -49,7 +50,7 @@ pub struct SimArchive {
     cluster: SimCluster,
     store: SimStore,
     repository: Repository,
-    /// The same objects without faults or delays, for the checks.
+    /// Reads the repository's objects without faults or delays, for use by the checks.
     reader: Arc<ArchiveReader>,
     is_running: watch::Sender<bool>,
 }
@@ -72,7 +73,7 @@ impl SimArchive {
         }
     }
 
-    /// The repository, with the faults of its storage.
+    /// Returns the repository. Access through it is subject to the simulated storage faults.
     #[must_use]
     pub fn repository(&self) -> Repository {
         self.repository.clone()
@@ -89,7 +90,8 @@ impl SimArchive {
         self.store.set(condition);
     }
 
-    /// Hosts the backup process until the work is done. A backup job cannot be moved to a task of its own.
+    /// Runs the backup process on the current task until `work` completes. A backup job cannot be spawned as a separate
+    /// task.
     pub async fn host_during<T>(&self, work: LocalBoxFuture<'_, T>) -> T {
         tokio::select! {
             biased;

@@ -1,54 +1,57 @@
-//! Planted bugs of the simulated environment that the checks must find. Production code is the same with and without them.
+//! Bugs injected into the simulated environment, which the checks must detect. They do not change the production code.
 //!
-//! Each stands for a bug that production code could have below or beside the seams: a disk, a store, a validator or a
-//! client library that does not do what it promises. Its definition names the check that has to find it: an accidental
-//! symptom does not count.
+//! Each bug models a disk, store, validator or client library that breaks its contract, as production code below or
+//! beside the seams could. A bug's definition specifies the check that must detect it, so an incidental symptom does
+//! not count as detection.
 
 use sequencer::NodeId;
 
 use crate::check::Property;
 use crate::sim::fault::SimFault;
 
-/// Defines the bugs: name, description, the nodes whose disks have it, what has to find it (a property, or a check in the
-/// product that stops a node with these words), the only kind of fault to run it with if others would hide it, and the
-/// number of seeds within which it has to be found.
+/// Defines the injected bugs. Each entry gives the name, the description, the nodes whose disks are affected, and how
+/// the bug must be detected (a violated property, or a product check that stops a node with the given message). It may
+/// restrict runs to one fault kind, if others would hide the bug. The last value is the number of seeds within which
+/// the bug must be detected.
 macro_rules! flaws {
     ($($(#[doc = $doc:literal])+ $name:ident, affects $strikes:expr, found by $($property:ident)|+ $(or stopped by $words:literal)? $(under $kind:ident)?, within $seeds:literal;)+) => {
-        /// A flaw of the simulated world.
+        /// A bug that can be injected into the simulated environment.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum PlantedBug {
             $($(#[doc = $doc])+ $name,)+
         }
 
         impl PlantedBug {
-            /// Every bug that can be planted.
+            /// Every bug that can be injected.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// The bug in one sentence.
+            /// Returns a one-sentence description of the bug.
             #[must_use]
             pub const fn sentence(self) -> &'static str {
                 match self { $(Self::$name => concat!($($doc),+).trim_ascii(),)+ }
             }
 
-            /// The properties of which at least one has to be violated.
+            /// Returns the properties that detect the bug. At least one of them must be violated.
             #[must_use]
             pub const fn found_by(self) -> &'static [Property] {
                 match self { $(Self::$name => &[$(Property::$property),+],)+ }
             }
 
-            /// Words of a check in the product that stops a node because of this bug, which counts as finding it.
+            /// Returns the messages of the product's own checks that stop a node because of this bug. Such a stop
+            /// counts as detection.
             #[must_use]
             pub const fn stopped_by(self) -> &'static [&'static str] {
                 match self { $(Self::$name => &[$($words)?],)+ }
             }
 
-            /// The kinds of faults to run it with; if empty, those that each seed draws.
+            /// Returns the fault kinds to inject together with this bug. If the list is empty, each seed chooses its
+            /// own.
             #[must_use]
             pub const fn kinds(self) -> &'static [SimFault] {
                 match self { $(Self::$name => &[$(SimFault::$kind)?],)+ }
             }
 
-            /// Number of seeds within which it has to be found.
+            /// Returns the number of seeds within which the bug must be detected.
             #[must_use]
             pub const fn seeds(self) -> u64 {
                 match self { $(Self::$name => $seeds,)+ }
@@ -69,49 +72,49 @@ enum AffectedNodes {
 }
 
 flaws! {
-    /// Logs say that a batch is durable long before it is.
+    /// The log store reports a batch as durable long before it is synced.
     AcknowledgeBeforeSync, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas, within 20;
-    /// Logs say that a vote is durable long before it is.
+    /// The log store reports a vote as durable long before it is synced.
     VoteBeforeSync, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas under SplitVote, within 400;
-    /// Logs forget the vote at a power cut.
+    /// The log store loses the Raft vote in a power cut.
     VoteNotDurable, affects AffectedNodes::Everybody, found by EqualReplicas | Acknowledgements, within 40;
-    /// Logs lose their last durable entry at a power cut.
+    /// The log store loses its last durable entry in a power cut.
     TornTail, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas, within 40;
     /// The commit index survives a power cut, but its entries do not.
     CommittedAheadOfLog, affects AffectedNodes::Everybody, found by EqualReplicas | Acknowledgements or stopped by "is known to be committed", within 100;
-    /// A log whose disk fails goes on as if it did not.
+    /// The log store ignores disk failures and continues.
     SyncErrorSwallowed, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas, within 300;
-    /// The log of node 1 gives entries with a byte changed, and no checksum notices.
+    /// The log of node 1 returns entries with a corrupt byte that no checksum detects.
     LogRot, affects AffectedNodes::Node(1), found by EqualReplicas, within 20;
-    /// The disk of node 1 loses a live output at each flush, unnoticed.
+    /// The disk of node 1 silently loses an unspent output at each flush.
     LoseLiveOutput, affects AffectedNodes::Node(1), found by EqualReplicas | Acknowledgements, within 40;
-    /// Snapshots of the ledger lack the table of transactions that were sequenced.
+    /// Ledger snapshots omit the table of sequenced transactions.
     SnapshotForgetsTransactions, affects AffectedNodes::Everybody, found by EqualReplicas | OneOutcome, within 60;
-    /// A snapshot says that it is newer than its content.
+    /// A snapshot claims to be newer than its content.
     SnapshotAheadOfContent, affects AffectedNodes::Everybody, found by EqualReplicas or stopped by "but was promised", within 60;
     /// A snapshot hashes files without verifying them, so its manifest matches their corruption.
     SnapshotHashesCorruptFiles, affects AffectedNodes::Everybody, found by EqualReplicas, within 200;
-    /// Taking in a snapshot leaves the rows in place that it does not have.
+    /// Installing a snapshot does not delete the rows that are absent from the snapshot.
     RestoreKeepsOldRows, affects AffectedNodes::Everybody, found by EqualReplicas or stopped by "do not add up to the head", within 60;
-    /// Node 2 loses its disk at every crash, and takes part again under its number.
+    /// Node 2 loses its disk at every crash, and rejoins with the same node id.
     WipedNodeRejoins, affects AffectedNodes::Nobody, found by Acknowledgements | EqualReplicas, within 100;
-    /// Node 2 has the disk of an earlier start at each further one, as out of an old backup, and takes part again.
+    /// Node 2 rejoins after each restart with a rolled-back disk, as if restored from an old backup.
     RolledBackNodeRejoins, affects AffectedNodes::Nobody, found by Acknowledgements | EqualReplicas, within 60;
-    /// Validators certify every transaction, whatever it is.
+    /// Validators certify every transaction, including invalid ones.
     ValidatorApprovesAll, affects AffectedNodes::Nobody, found by Authority | Outcomes, within 40;
-    /// Validators' verdicts are those on the transactions before.
+    /// Validators give each transaction the verdict of the preceding transaction.
     ShiftedVerdicts, affects AffectedNodes::Nobody, found by Authority | Outcomes, within 40;
     /// A prover stops attesting after a pause, without an alarm.
     ProverHangsAfterPause, affects AffectedNodes::Nobody, found by Recovery under StallProver, within 20;
-    /// Reads that should be linearizable reflect whatever the replica has.
+    /// Linearizable reads are served from the replica's local state, which may be stale.
     ReadLocally, affects AffectedNodes::Nobody, found by RealTime, within 20;
-    /// Reads that should be fresh enough reflect whatever the replica has.
+    /// Reads that require a minimum log position do not wait for the replica to reach it.
     ReadTooEarly, affects AffectedNodes::Nobody, found by Reads, within 60;
-    /// Reads leave out an output now and then.
+    /// Reads occasionally omit an output.
     ReadMissesOutput, affects AffectedNodes::Nobody, found by Reads, within 10;
-    /// Now and then an acknowledged outcome reaches the client as another one.
+    /// An acknowledged outcome is occasionally altered on its way to the client.
     GarbleAnswer, affects AffectedNodes::Nobody, found by Acknowledgements, within 10;
-    /// Now and then a client is told that what happened was refused.
+    /// A client occasionally receives a refusal for a transaction that took effect.
     RefuseWhatHappened, affects AffectedNodes::Nobody, found by Authority | Acknowledgements, within 10;
 }
 

@@ -1,4 +1,4 @@
-//! Compares two sets of reports, figure by figure.
+//! Compares each measured figure between two sets of benchmark reports.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::strategies::report::FigureRow;
 
-/// A figure before and after.
+/// The change in one benchmark figure between the earlier and the later reports.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Comparison {
     /// The name of the contention strategy.
@@ -15,9 +15,9 @@ pub struct Comparison {
     pub figure: String,
     /// The unit of the values.
     pub unit: String,
-    /// Median of the earlier reports; `None` if they lack the figure.
+    /// Median of the earlier reports; `None` if they do not contain the figure.
     pub before: Option<f64>,
-    /// Median of the later reports; `None` if they lack the figure.
+    /// Median of the later reports; `None` if they do not contain the figure.
     pub after: Option<f64>,
     /// The later median divided by the earlier one.
     pub ratio: Option<f64>,
@@ -48,7 +48,7 @@ pub fn compare(before: &[Vec<FigureRow>], after: &[Vec<FigureRow>]) -> Vec<Compa
 
 type FigureKey = (String, String);
 
-/// The values of a figure on one side.
+/// The values of one figure in either the earlier or the later set of reports.
 #[derive(Debug, Clone, Default)]
 struct FigureValues {
     /// One value per report.
@@ -58,7 +58,8 @@ struct FigureValues {
 }
 
 impl FigureValues {
-    /// The values for the spread. Reports differ by more than the parts of one run, so samples count only if there is one report.
+    /// Returns the values from which the spread is computed. Separate runs vary more than the samples within a run, so
+    /// samples are used only if there is a single report.
     fn to_spread(&self) -> &[f64] {
         if self.measured.len() > 1 || self.samples.is_empty() { &self.measured } else { &self.samples }
     }

@@ -7,7 +7,7 @@ use client::strategy::{Cost, CostModel, WorkClock};
 use node::gateway::Delays;
 use tokio::time::Instant;
 
-/// The delays of one gateway.
+/// Computes how long a gateway delays each submission under a cost model.
 #[derive(Debug)]
 pub(crate) struct ModelledCosts {
     clock: Mutex<WorkClock>,

@@ -1,4 +1,5 @@
-//! The endurance run: shows whether a large ledger under long load behaves like a new one, through its routine operations.
+//! The endurance benchmark: measures whether a large ledger performs like an empty one under sustained load and routine
+//! maintenance.
 
 mod operations;
 mod readers;
@@ -32,7 +33,7 @@ pub(crate) use readers::ReaderPlan;
 use readers::{ReaderReport, Readers};
 use report::{EnduranceReport, ResourceSample};
 
-/// The share of the peak that is offered.
+/// The default offered load, as a fraction of the measured peak throughput.
 const LOAD_SHARE: f64 = 0.5;
 /// The resolution with which pauses are measured.
 const TICK: Duration = Duration::from_millis(20);
@@ -40,27 +41,28 @@ const TICK: Duration = Duration::from_millis(20);
 const FILL_STEP: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(3);
 
-/// The size and the length of a run.
+/// The settings of an endurance run, such as the ledger size and the duration.
 #[derive(Debug, Clone)]
 pub(crate) struct EndurancePlan {
     pub(crate) fill_bytes: u64,
     pub(crate) duration: Duration,
-    /// Settlements a second; `None` for a share of the peak.
+    /// The offered load in settlements per second; `None` uses `PEAK_LOAD_FRACTION` of the peak throughput.
     pub(crate) rate: Option<u32>,
-    /// The operations that are left out.
+    /// The maintenance operations to skip.
     pub(crate) skipped: Vec<Maintenance>,
-    /// How long the control runs; `None` for a fifth of the run, at most two minutes, and zero for no control.
+    /// The duration of the control run on an empty ledger. `None` means a fifth of the main run, at most two minutes.
+    /// Zero skips the control run.
     pub(crate) control: Option<Duration>,
     pub(crate) readers: ReaderPlan,
 }
 
 impl EndurancePlan {
-    /// The history that is kept in the end.
+    /// Returns the history retention period that applies once pruning is enabled.
     fn keep(&self) -> Duration {
         (self.duration / 5).max(Duration::from_millis(ledger::entry::KEEP_HISTORY_MS_MIN))
     }
 
-    /// The time over which each latency is taken: a minute, except in short runs.
+    /// Returns the interval over which latency percentiles are computed: one minute, or less in short runs.
     fn period(&self) -> Duration {
         Duration::from_secs((self.duration.as_secs() / 10).min(60))
     }
@@ -131,8 +133,8 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
     Ok(report)
 }
 
-/// Measures the same rate on an empty ledger without operations. The filled cluster is killed first, but deleted only afterwards,
-/// so that it uses neither the CPU nor the disk.
+/// Measures the baseline latency at the same rate on an empty ledger without maintenance. The filled cluster is killed
+/// first, but deleted only afterwards, so that it uses neither the CPU nor the disk.
 async fn control(filled: &mut LocalCluster, plan: &EndurancePlan, rate: u32) -> anyhow::Result<Option<Latency>> {
     let length = plan.control.unwrap_or(Duration::from_secs((plan.duration.as_secs() / 5).min(120)));
     if length.is_zero() {
@@ -149,7 +151,7 @@ async fn control(filled: &mut LocalCluster, plan: &EndurancePlan, rate: u32) -> 
     succeeded(traded).map(|_| Some(meter.settlement_latency()))
 }
 
-/// Offers the load while readers use all nodes, over connections of their own.
+/// Runs the load while readers query all nodes over separate connections.
 async fn run_with_readers(
     cluster: &LocalCluster,
     clients: &[Client],
@@ -218,7 +220,7 @@ async fn closed_loop(
     Ok((meter, succeeded(traded).context("before the load")?.acknowledged))
 }
 
-/// Offers the load while the operations happen.
+/// Runs the fixed-rate load while performing the scheduled maintenance operations.
 async fn run_under_load(
     cluster: &mut LocalCluster,
     clients: &[Client],
@@ -230,7 +232,8 @@ async fn run_under_load(
     let end = begin + plan.duration;
     let (processes, watched) = watch::channel(cluster.watched());
     let mut done = Vec::new();
-    // a task of its own, because an operation that blocks this one would look like a pause of the ledger
+    // Observe in a separate task, because a maintenance operation that blocks this task would look like a pause of the
+    // ledger.
     let (observed, mut recorded) = (Arc::clone(&meter), std::mem::take(report));
     let observing = tokio::spawn(async move {
         let _until_the_end = tokio::time::timeout_at(end, observe(&observed, &watched, begin, &mut recorded)).await;

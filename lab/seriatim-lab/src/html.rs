@@ -1,4 +1,4 @@
-//! Reports as HTML pages, in the style of those of crate `bench`.
+//! Renders benchmark reports as HTML pages, in the same style as the `bench` crate.
 
 mod prove;
 mod scale;

@@ -1,10 +1,11 @@
-//! The laboratory: benchmarks, simulations and faults for the development of Seriatim. It has its own image and package.
+//! The test harness: benchmarks, simulations and fault tests for developing Seriatim. It ships as a separate image and
+//! package.
 //!
-//! Its commands belong to the program `seriatim`, which starts `seriatim-lab` for them: `seriatim bench strategies`,
-//! `seriatim chaos run`, `seriatim replay` and the others of [`cli`].
+//! Users run the harness's commands through the `seriatim` binary, which starts `seriatim-lab`. The commands are
+//! `seriatim bench strategies`, `seriatim chaos run`, `seriatim replay` and the others in [`cli`].
 //!
-//! Deliberately absent: the faults and the checks themselves (crate `chaos-tests`), and the load with which people measure
-//! their own cluster (crate `bench`).
+//! Fault injection and history checks are in the `chaos-tests` crate. The load generator with which users measure their
+//! own clusters is in the `bench` crate.
 
 mod line;
 mod costs;
@@ -22,7 +23,7 @@ pub mod cli;
 
 use std::process::ExitCode;
 
-/// The program's entry point. It is in the library for the reason that `seriatim::main` gives.
+/// The entry point of the `seriatim-lab` binary. See `seriatim::main` for why it is in the library.
 #[must_use]
 pub fn main() -> ExitCode {
     let cli: cli::LabCli = seriatim::parse_arguments();

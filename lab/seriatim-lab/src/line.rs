@@ -1,17 +1,17 @@
-//! Straight lines through measured points.
+//! Least-squares fitting of a straight line to measurements.
 
-/// A straight line.
+/// A straight line fitted to measurements.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct FittedLine {
-    /// The value at zero.
+    /// The value of y at x = 0.
     pub(crate) at_zero: f64,
     /// The rise per unit of x.
     pub(crate) slope: f64,
 }
 
 impl FittedLine {
-    /// The line with the smallest squared relative errors, so that small values count as much as large ones. `None` if fewer
-    /// than two values of x remain; points whose y is not positive are left out.
+    /// Fits the line that minimises the squared relative errors, so that small values count as much as large ones.
+    /// Ignores points whose y is not positive. Returns `None` if fewer than two values of x remain.
     pub(crate) fn through(points: &[(f64, f64)]) -> Option<Self> {
         let points: Vec<(f64, f64, f64)> =
             points.iter().filter(|(_, y)| *y > 0.0).map(|(x, y)| (*x, *y, 1.0 / (y * y))).collect();
@@ -24,7 +24,7 @@ impl FittedLine {
         (line.at_zero.is_finite() && line.slope.is_finite()).then_some(line)
     }
 
-    /// The largest deviation of a point from the line, in percent of the point.
+    /// Returns the largest deviation of any point from the line, as a percentage of that point's y value.
     pub(crate) fn largest_deviation_percent(&self, points: &[(f64, f64)]) -> f64 {
         let deviation = |(x, y): &(f64, f64)| ((self.at_zero + self.slope * x - y) / y).abs() * 100.0;
         points.iter().map(deviation).fold(0.0, f64::max)

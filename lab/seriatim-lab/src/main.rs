@@ -1,4 +1,4 @@
-//! The program `seriatim-lab`, which `seriatim` starts for the commands of the laboratory.
+//! The `seriatim-lab` binary, which `seriatim` starts to run test harness commands.
 
 use std::process::ExitCode;
 

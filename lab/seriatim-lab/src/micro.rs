@@ -1,9 +1,9 @@
-//! Measures each step of a transaction on its own, on one core: encoding, the order-free checks, apply, the Merkle log, the
-//! digest, and the write of a replica's changes into its store. Also measures proving, in several modes.
+//! Single-core microbenchmarks for each step of transaction processing: encoding, stateless validation, applying, the
+//! Merkle log, the digest, and writing a replica's changes to its store. Also measures proving, in several modes.
 //!
 //! Criterion keeps the results in a directory and compares the next run with them.
 //!
-//! Deliberately absent: clusters, the network and Raft, which crate `bench` measures from outside.
+//! Clusters, the network and Raft are not measured here. The `bench` crate measures them end to end.
 
 mod market;
 mod pure;
@@ -20,8 +20,8 @@ pub use prove::{Case, ProveOptions, block_graph, prove};
 /// Number of samples per measurement.
 const SAMPLES: usize = 30;
 
-/// Runs the measurements whose names match the regular expression `filter`, or all without one. Each takes about `duration`.
-/// The results are kept in `directory`.
+/// Runs the microbenchmarks whose names match the regular expression `filter`, or all of them if it is `None`. Each
+/// takes about `duration`. The results are saved in `directory`.
 ///
 /// # Panics
 /// If the filter is not a regular expression, or a temporary directory cannot be created.

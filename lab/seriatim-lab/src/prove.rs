@@ -1,10 +1,10 @@
-//! The report on the costs of proving: measurements of each mode, and those of an older prover for comparison.
+//! The report of the proving benchmark: measurements of each proving mode, with an older prover's times for comparison.
 
 use serde::Serialize;
 
 use crate::line::FittedLine;
 
-/// The kind of transactions.
+/// The kind of transactions that the proving benchmark generates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProveWorkload {
@@ -25,10 +25,10 @@ pub enum ProveWorkload {
 }
 
 impl ProveWorkload {
-    /// Every single kind, without [`Self::Mixed`].
+    /// All workloads except [`Self::Mixed`].
     pub const ALL: [Self; 6] = [Self::Swaps, Self::Payments, Self::Splits, Self::Merges, Self::Nets, Self::Batches];
 
-    /// The name in reports.
+    /// Returns the workload's name as shown in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -43,7 +43,7 @@ impl ProveWorkload {
     }
 }
 
-/// The mode of proving.
+/// The solver and cache configuration with which evidence is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProvingMode {
@@ -53,14 +53,14 @@ pub enum ProvingMode {
     OneSolver,
     /// One incremental solver with an initially empty cache of patterns.
     ColdCache,
-    /// The same transactions once more, with a cache that has all patterns.
+    /// One incremental solver whose pattern cache was filled by a previous run over the same transactions.
     WarmCache,
     /// Only the linear checker, without a solver.
     Checker,
 }
 
 impl ProvingMode {
-    /// The name in reports.
+    /// Returns the mode's name as shown in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -73,28 +73,28 @@ impl ProvingMode {
     }
 }
 
-/// One measurement. Times are processor time of the single worker thread.
+/// The measurement of one workload in one proving mode. Times are the CPU time of the single worker thread.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ProveRow {
-    /// The workload's name, or that of the block.
+    /// The workload's name, or `block` for a Bitcoin block.
     pub workload: String,
-    /// Percentage of transactions that lose a race.
+    /// The percentage of transactions that are rejected because their input is already spent.
     pub contention_percent: usize,
     /// Length of the chains of dependent transactions.
     pub depth: usize,
     /// Total number of transactions.
     pub size: usize,
-    /// The way of proving that was measured.
+    /// The proving mode that was measured.
     pub proving_mode: ProvingMode,
     /// Number of transactions that were measured: fewer than `size` if all of them would take too long.
     pub transactions: usize,
-    /// Processor time for them, in seconds.
+    /// The CPU time spent on the measured transactions, in seconds.
     pub seconds: f64,
-    /// Transactions per second of processor time.
+    /// Transactions per second of CPU time.
     pub transactions_per_second: f64,
     /// Speed relative to a fresh solver per chunk, if that was measured.
     pub times_faster_than_fresh: Option<f64>,
-    /// Resident memory afterwards, in MiB.
+    /// Resident memory after the measurement, in MiB.
     pub resident_mib: f64,
     /// Number of obligations whose pattern was in the cache.
     pub pattern_hits: u64,
@@ -111,60 +111,60 @@ pub struct ProveRow {
 pub struct OlderFigure {
     /// Number of transactions.
     pub transactions: usize,
-    /// Time in seconds; without a result, the time after which it was stopped.
+    /// The running time in seconds, until the prover finished or was stopped.
     pub seconds: f64,
-    /// Whether it produced a result.
+    /// Whether the prover finished before it was stopped.
     pub finished: bool,
 }
 
-/// The older prover's times for one batch. It starts a new solver for each, and caches nothing.
+/// The times that an older prover took for one batch. That prover starts a new solver for each batch and has no cache.
 pub const OLDER: [OlderFigure; 3] = [
     OlderFigure { transactions: 100, seconds: 0.306, finished: true },
     OlderFigure { transactions: 200, seconds: 1.53, finished: true },
     OlderFigure { transactions: 1_000, seconds: 120.0, finished: false },
 ];
 
-/// Growth of time with the number of transactions: seconds = constant + slope · transactions, with the smallest squared
-/// relative errors.
+/// A linear fit of proving time to the number of transactions (seconds = constant + slope · transactions) that
+/// minimises the squared relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Fit {
-    /// The way of proving that was measured.
+    /// The proving mode that was measured.
     pub proving_mode: ProvingMode,
     /// Microseconds for each additional transaction.
     pub micros_per_transaction: f64,
-    /// Constant part in microseconds.
+    /// The fixed cost, in microseconds.
     pub constant_micros: f64,
     /// Largest deviation of a measurement from the line, in percent of the measurement.
     pub largest_deviation_percent: f64,
 }
 
-/// Results for a Bitcoin block as input, and for a double spend that was planted in it.
+/// The results of proving a Bitcoin block and of detecting a double spend injected into it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct BlockResults {
-    /// Number of transactions after the conversion.
+    /// The number of ledger transactions into which the block was converted.
     pub transactions: usize,
-    /// Whether all of them were proved.
+    /// Whether all of the block's transactions were proved.
     pub proved: bool,
-    /// Whether the planted second spender, which is claimed to have committed, was refuted.
+    /// Whether the prover refuted the claim that the injected double spend committed.
     pub planted_refuted: bool,
-    /// Whether the counterexample names both spenders.
+    /// Whether the counterexample identifies both transactions of the injected double spend.
     pub planted_named: bool,
 }
 
-/// A prover's costs for a ledger's recorded evidence, in processor time of one thread, without the network.
+/// The cost of proving a ledger's recorded evidence, in single-thread CPU time, excluding networking.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct RecordedCosts {
     /// Number of batches in the file.
     pub batches: usize,
-    /// Number of transactions in them.
+    /// The number of transactions in the recorded batches.
     pub transactions: usize,
-    /// Percentage of them that needed no solver call, starting from an empty cache.
+    /// The percentage of transactions that needed no solver call, starting from an empty cache.
     pub without_solver_percent: f64,
-    /// All steps together, with an initially empty cache of patterns.
+    /// The total CPU time per transaction with an initially empty pattern cache, in microseconds.
     pub cold_micros_per_transaction: f64,
-    /// All steps together, with every pattern in the cache.
+    /// The total CPU time per transaction with every pattern cached, in microseconds.
     pub warm_micros_per_transaction: f64,
-    /// Each step, with every pattern in the cache.
+    /// The CPU time of each step, with every pattern cached.
     pub steps: Vec<ProverStep>,
 }
 
@@ -173,7 +173,7 @@ pub struct RecordedCosts {
 pub struct ProverStep {
     /// The name of the step.
     pub name: &'static str,
-    /// Processor time in microseconds.
+    /// The step's CPU time per transaction, in microseconds.
     pub micros_per_transaction: f64,
 }
 
@@ -186,9 +186,9 @@ pub struct ProveReport {
     pub solver: String,
     /// One row for each measurement.
     pub rows: Vec<ProveRow>,
-    /// Growth of time with size, by mode.
+    /// For each fitted proving mode, how time grows with the number of transactions.
     pub fits: Vec<Fit>,
-    /// Growth of memory with size.
+    /// How memory use grows with the number of transactions.
     pub memory_fit: Option<MemoryFit>,
     /// The older prover's measurements.
     pub older: [OlderFigure; 3],
@@ -198,14 +198,14 @@ pub struct ProveReport {
     pub recorded: Option<RecordedCosts>,
     /// Number of transactions proved in all rows.
     pub transactions: u64,
-    /// Number of honest batches that were refuted: each is a false alarm.
+    /// The number of valid batches that were refuted. Each is a false positive.
     pub refuted: u64,
-    /// Number of batches without a decision.
+    /// The number of batches that were neither proved nor refuted.
     pub inconclusive: u64,
 }
 
 impl ProveReport {
-    /// Whether every honest batch was proved, and the planted double spend was refuted.
+    /// Returns whether every valid batch was proved and the injected double spend was refuted.
     #[must_use]
     pub fn is_good(&self) -> bool {
         let block =
@@ -226,9 +226,10 @@ impl ProveReport {
 /// Growth of memory with the number of transactions, fitted like [`Fit`].
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemoryFit {
-    /// Bytes for each additional transaction: its evidence, its share of the replay's state, and the outputs that it may spend.
+    /// The memory needed for each additional transaction, in bytes. Includes the transaction's evidence, its share of
+    /// the replay state, and the outputs that it may spend.
     pub bytes_per_transaction: f64,
-    /// Constant part in MiB.
+    /// The fixed memory use, in MiB.
     pub constant_mib: f64,
     /// Largest deviation of a measurement from the line, in percent of the measurement.
     pub largest_deviation_percent: f64,
@@ -255,7 +256,8 @@ pub fn memory_fit(points: &[(f64, f64)]) -> Option<MemoryFit> {
     })
 }
 
-/// The line and its largest deviation in percent; `None` with fewer than three points.
+/// Fits a line to the points, and returns it with the largest deviation in percent. Returns `None` for fewer than three
+/// points.
 fn line(points: &[(f64, f64)]) -> Option<(FittedLine, f64)> {
     let line = FittedLine::through(points).filter(|_| points.len() >= 3)?;
     Some((line, line.largest_deviation_percent(points)))

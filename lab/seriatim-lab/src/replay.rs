@@ -1,4 +1,5 @@
-//! Replays a planned block: first the funding, then each transaction as soon as its inputs exist.
+//! Replays a converted Bitcoin block: submits the funding transactions, then each of the block's transactions as soon
+//! as its inputs exist.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::block::BlockPlan;
 use bench::meter::Meter;
 
-/// The number of clients, and the order in which they replay.
+/// The order in which a block's transactions are submitted, and by how many clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// One client, in the block's order.
@@ -34,7 +35,7 @@ pub struct BlockReplay {
     pub acknowledged: Vec<TransactionId>,
     /// Descriptions of the transactions that did not commit.
     pub problems: Vec<String>,
-    /// Duration of the block's transactions, without the funding.
+    /// The time taken to replay the block's transactions, excluding funding.
     pub elapsed: Duration,
 }
 
@@ -101,7 +102,8 @@ fn workers(
     shares.into_iter().enumerate().map(start).collect()
 }
 
-/// Submits a share in order. Each transaction waits until its parents are done, and does not delay those behind it.
+/// Submits one client's transactions in order. Each transaction waits for its parents to finish, without delaying later
+/// transactions.
 async fn work(
     client: Client,
     submitter: Submitter,
@@ -114,7 +116,7 @@ async fn work(
         let (done, meter) = (Arc::clone(&done), Arc::clone(&meter));
         async move {
             for parent in parents {
-                // a sender lives as long as `done` does
+                // the wait cannot fail, because `finished` keeps every sender alive
                 drop(done[parent].subscribe().wait_for(|done| *done).await);
             }
             let outcome = commit(&client, &submitter, transaction, &meter).await;
@@ -153,7 +155,7 @@ async fn commit(client: &Client, submitter: &Submitter, transaction: SignedTrans
     }
 }
 
-/// The indexes in a random order that the seed determines, divided among the clients.
+/// Shuffles the indexes `0..count` deterministically from `seed`, and divides them among the clients.
 fn shuffled(count: usize, clients: usize, seed: u64) -> Vec<Vec<usize>> {
     let mut keyed: Vec<([u8; 32], usize)> = (0..count)
         .map(|index| {
@@ -169,10 +171,7 @@ fn shuffled(count: usize, clients: usize, seed: u64) -> Vec<Vec<usize>> {
     shares
 }
 
-/// Reads the file of a block.
-///
-/// # Errors
-/// If it cannot be read.
+/// Reads a Bitcoin block file.
 pub fn read_file(path: &std::path::Path) -> std::io::Result<Bytes> {
     std::fs::read(path).map(Bytes::from)
 }

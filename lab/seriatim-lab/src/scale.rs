@@ -1,4 +1,5 @@
-//! Sweeps that show how rate and latency depend on the offered load, the settlements in flight, the number of nodes and the number of validators.
+//! The scaling benchmark: measures how throughput and latency depend on the offered load, the settlements in flight,
+//! and the numbers of nodes and validators.
 
 use std::time::Duration;
 
@@ -8,39 +9,39 @@ use bench::report::Report;
 
 /// Offered loads, in percent of the rate that a closed loop reaches.
 const OFFERED_PERCENT: [u32; 6] = [25, 50, 75, 100, 150, 200];
-/// Settlements in flight double up to this number.
+/// The upper limit of the concurrency sweep, which doubles the number of settlements in flight with each run.
 const IN_FLIGHT_MAX: u32 = 4_096;
-/// Numbers of voting nodes. An even number tolerates no more failures than the odd one below it.
+/// The numbers of voting nodes to measure. An even number tolerates no more failures than the odd number below it.
 const NODES: [u8; 5] = [1, 2, 3, 4, 5];
-/// Numbers of validator processes; without any, the nodes check transactions themselves.
+/// The numbers of validator processes to measure. With zero validators, the nodes validate transactions themselves.
 const VALIDATORS: [u8; 5] = [0, 1, 2, 3, 4];
 
 /// The parameter that a run varies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Sweep {
-    /// None: a closed loop that finds the cluster's capacity.
+    /// The baseline run, which measures the cluster's capacity in a closed loop.
     Capacity,
-    /// The load of an open loop, as a share of the capacity.
+    /// Varies the offered load of an open loop, as a percentage of the cluster's capacity.
     OfferedLoad {
         /// The offered rate as a percentage of the peak.
         percent: u32,
     },
-    /// The settlements in flight, in a closed loop.
+    /// Varies the number of settlements in flight, in a closed loop.
     InFlight {
         /// The number of pairs that trade at once.
         pairs: u32,
     },
-    /// The number of voting nodes, in a closed loop.
+    /// Varies the number of voting nodes, in a closed loop.
     Nodes,
-    /// The number of validators, in a closed loop.
+    /// Varies the number of validators, in a closed loop.
     Validators,
 }
 
 /// The parameters of one run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScaleStep {
-    /// The parameter that it varies.
+    /// The parameter that this run varies.
     pub sweep: Sweep,
     /// Number of voting nodes.
     pub nodes: u8,
@@ -51,7 +52,7 @@ pub struct ScaleStep {
 /// The results of one run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Point {
-    /// The parameter that it varies.
+    /// The parameter that this run varied.
     pub sweep: Sweep,
     /// The report of the run.
     #[serde(flatten)]
@@ -69,7 +70,8 @@ pub struct ScaleReport {
     pub points: Vec<Point>,
 }
 
-/// The runs of the sweeps around this cluster. The first one finds its capacity, on which the offered loads depend.
+/// Returns the runs of all sweeps, with the given cluster size as the baseline. The first run measures the capacity,
+/// from which the offered loads are derived.
 #[must_use]
 pub fn steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
     let capacity = ScaleStep { sweep: Sweep::Capacity, nodes, validators };
@@ -83,7 +85,8 @@ pub fn steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
     std::iter::once(capacity).chain(offered).chain(by_nodes).chain(by_validators).chain(in_flight).collect()
 }
 
-/// This share of a run's rate, in settlements per second; at least one.
+/// Returns `percent` percent of the throughput `committed / duration`, in settlements per second. The result is at
+/// least 1.
 #[must_use]
 pub fn rate(percent: u32, committed: u64, duration: Duration) -> u32 {
     let rate = u128::from(committed) * u128::from(percent) * 10 / duration.as_millis().max(1);
@@ -105,13 +108,13 @@ impl ScaleReport {
         self.points.push(Point { sweep: step.sweep, report });
     }
 
-    /// The run that found the capacity, once it is done.
+    /// Returns the report of the capacity run, or `None` if that run has not finished.
     #[must_use]
     pub fn capacity(&self) -> Option<&Report> {
         self.points.iter().find(|point| point.sweep == Sweep::Capacity).map(|point| &point.report)
     }
 
-    /// Whether every run is good.
+    /// Returns whether every run passed.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.points.iter().all(|point| point.report.is_good())

@@ -1,5 +1,6 @@
-//! Measures the client's contention strategies: on a cluster that follows the slow-ledger cost model (calibrated:
-//! do they reach what the model predicts?), and on one at full speed (native: what users get).
+//! Benchmarks the client's contention strategies in two modes. Calibrated mode checks that they match the predictions
+//! of the slow-ledger cost model, on a cluster that follows the model. Native mode measures them on a cluster at full
+//! speed, as users would run it.
 //!
 //! ```text
 //! Scenario ─► Participants (with assets) ─► load ─► ScenarioResult ─► FigureRow (model and measured) ─► StrategiesReport
@@ -30,25 +31,26 @@ pub struct Scenario {
     pub name: String,
     /// The strategy under test.
     pub strategy: StrategyConfig,
-    /// Number of hot parties that share the load, each with one position and its own strategy.
+    /// The number of hot (contended) parties that share the load, each with one position and its own strategy instance.
     pub parties: usize,
     /// Number of proposals per transaction.
     pub proposals: usize,
-    /// The arrival of requests.
+    /// How settlement requests arrive over time.
     pub load: ArrivalPattern,
     /// The quantity of stock that each settlement sells.
     pub sizes: Sizes,
 }
 
-/// The arrival of requests.
+/// How settlement requests arrive over time.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ArrivalPattern {
-    /// All at once, with proposals that are made before.
+    /// All requests arrive at once. Their proposals are committed in advance.
     Burst {
         /// Number of requests.
         count: usize,
     },
-    /// A closed loop with a fixed number in flight: each is proposed and settled before the next one starts.
+    /// A closed loop with a fixed number of requests in flight. A new request starts when an earlier one has been
+    /// proposed and settled.
     Closed {
         /// Number of requests in flight.
         in_flight: usize,
@@ -57,7 +59,7 @@ pub enum ArrivalPattern {
         /// Duration of the measurement.
         length: Duration,
     },
-    /// An open loop: a fixed rate, independent of the answers.
+    /// An open loop: requests arrive at a fixed rate, regardless of responses.
     Open {
         /// Settlements per second.
         rate: u32,
@@ -69,26 +71,27 @@ pub enum ArrivalPattern {
 }
 
 impl Scenario {
-    /// One hot party, sales of one unit, and proposals in batches of the strategy's size.
+    /// Creates a scenario in which one hot party sells one unit per settlement, and proposals use the strategy's batch
+    /// size.
     #[must_use]
     pub fn new(name: impl Into<String>, strategy: StrategyConfig, load: ArrivalPattern) -> Self {
         let proposals = batch_of(&strategy);
         Self { name: name.into(), strategy, parties: 1, proposals, load, sizes: Sizes::One }
     }
 
-    /// The same scenario with this many hot parties.
+    /// Sets the number of hot parties.
     #[must_use]
     pub fn with_parties(self, parties: usize) -> Self {
         Self { parties, ..self }
     }
 
-    /// The same scenario with other quantities.
+    /// Sets the distribution of the quantities sold.
     #[must_use]
     pub fn with_sizes(self, sizes: Sizes) -> Self {
         Self { sizes, ..self }
     }
 
-    /// The same scenario with proposals in batches of this size.
+    /// Sets the number of proposals per transaction.
     #[must_use]
     pub fn with_proposals(self, proposals: usize) -> Self {
         Self { proposals, ..self }

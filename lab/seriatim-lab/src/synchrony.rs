@@ -27,9 +27,10 @@ use bench::party::{created, key_of};
 use bench::report::{Latency, count, number};
 use bench::trade::TradeFault;
 
-/// Numbers of transactions for the dependency analysis.
+/// The batch sizes, in transactions, at which dependency analysis is measured.
 const ANALYSED: [usize; 5] = [10, 100, 1_000, 10_000, 100_000];
-/// Percentages of transactions that spend an output which another transaction of the batch names.
+/// The conflict rates to measure: the percentage of transactions that spend an output created by another transaction in
+/// the batch.
 const CONFLICT_PERCENT: [usize; 3] = [0, 5, 50];
 /// Each analysis is repeated until this many transactions are analysed in total; the fastest run counts.
 const ANALYSED_IN_ALL: usize = 400_000;
@@ -41,7 +42,7 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Batch sizes for the comparison of parallel and serial.
 const AGAINST_SERIAL: [usize; 3] = [50, 100, 200];
-/// Number of transactions for the latency of single ones.
+/// The number of transactions submitted one at a time to measure latency.
 const SINGLE: usize = 300;
 
 /// Measures the dependency analysis alone, by number of transactions and percentage of conflicts.
@@ -72,7 +73,8 @@ pub fn dependency_analysis(report: &mut StrategiesReport) {
     }
 }
 
-/// Transactions that each consume two outputs and create three; some spend an output that an earlier one names.
+/// Generates the ids and effects of transactions that each consume two outputs and create three. `conflict_percent`
+/// percent of them spend an output of an earlier transaction.
 fn named_effects(transactions: usize, conflict_percent: usize) -> Vec<(TransactionId, Effects)> {
     let party = Party::from_bytes([1; 32]);
     let asset = AssetType { issuer: party, symbol: "X".parse().expect("a letter") };
@@ -115,7 +117,7 @@ async fn burst(
     Ok(burst)
 }
 
-/// A batch whose outcomes are all known.
+/// The timing of a completed burst of settlements.
 #[derive(Debug, Clone, Copy)]
 struct Burst {
     /// Time from the first request to the last outcome.
@@ -124,7 +126,7 @@ struct Burst {
 }
 
 impl Burst {
-    /// Time from the first request to the proof in the ledger, in seconds.
+    /// Waits until the burst's attestation is in the ledger, and returns the seconds elapsed since the first request.
     async fn proved(&self, client: &Client) -> Result<f64, Problem> {
         let batch = client.head(Consistency::Linearizable).await?.head.batch;
         let begun = Instant::now();
@@ -140,10 +142,11 @@ impl Burst {
     }
 }
 
-/// Measures throughput by batch size, both up to the last outcome and up to the proof in the ledger. A prover has to run.
+/// Measures throughput by batch size, both until the last outcome and until the proof is in the ledger. Requires a
+/// running prover.
 ///
 /// # Errors
-/// If the ledger refuses the preparations, or no prover attests the batch.
+/// If the ledger refuses a setup transaction, or no prover attests the batch.
 pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     let (mut points, mut to_proof) = (Vec::new(), Vec::new());
     for size in BATCHES {
@@ -176,9 +179,6 @@ pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> 
 }
 
 /// Measures batches in parallel, and the same settlements one after another.
-///
-/// # Errors
-/// If the ledger refuses the preparations.
 pub async fn against_serial(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     for size in AGAINST_SERIAL {
         let together = burst(testbed, format!("{size} in parallel"), parallel(), size, report).await?.seconds;
@@ -262,11 +262,8 @@ pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) ->
     Ok(())
 }
 
-/// Measures the latency of single settlements on an idle ledger, with a strategy that sends each on its own and with one that
-/// waits to fill a batch. Their proposals are made before, and do not count.
-///
-/// # Errors
-/// If the ledger refuses the preparations.
+/// Measures the latency of individual settlements on an idle ledger, once with a strategy that sends each immediately
+/// and once with a strategy that waits to fill a batch. The time for proposals is excluded.
 ///
 /// # Panics
 /// Never: the strategies' names are valid.
@@ -302,10 +299,7 @@ fn held_after(
     }
 }
 
-/// Measures the rate of a cluster with many independent settlements in flight, for [`scaling`].
-///
-/// # Errors
-/// If the ledger refuses the preparations.
+/// Measures a cluster's throughput with many independent settlements in flight, for [`report_scaling`].
 pub async fn saturated(
     testbed: &Testbed,
     name: &str,
@@ -319,8 +313,8 @@ pub async fn saturated(
     Ok(rate)
 }
 
-/// Reports speed-up and efficiency by number of threads, validators or the like, relative to the first entry. `wanted` is the
-/// minimum efficiency of the last entry, if there is one.
+/// Reports speed-up and efficiency by the count of `resource`, such as threads or validators, relative to the first
+/// entry. `efficiency_min`, if set, is the efficiency required of the last entry.
 pub fn scaling(what: &str, rates: &[(usize, f64)], wanted: Option<f64>, report: &mut StrategiesReport) {
     let Some((base_count, base)) = rates.first().copied() else { return };
     for (number_of, rate) in rates {

@@ -28,17 +28,17 @@ pub const LONG_ELECTION_TIMEOUT: (&str, &str) = ("SERIATIM_ELECTION_TIMEOUT_MS",
 pub struct TestCluster {
     directory: TempDir,
     nodes: BTreeMap<NodeId, RunningNode>,
-    /// The addresses of each node, kept while it is stopped.
+    /// The gRPC and HTTP addresses of each node, which stay reserved while the node is stopped.
     sockets: BTreeMap<NodeId, (SocketAddr, SocketAddr)>,
     /// Whether `--members` lists the other nodes.
     listed: bool,
     /// The CA that secures every connection, if there is one.
     authority: Option<Authority>,
-    /// The newest protocol version of each node's program, if it is not this program's.
+    /// Per-node overrides of the newest supported protocol version, which simulate other releases of the binary.
     newest: BTreeMap<NodeId, Protocol>,
 }
 
-/// The validity of certificates: longer than a test runs.
+/// The validity period of test certificates, chosen to outlast any test.
 pub const VALID: Duration = Duration::from_secs(86_400);
 
 impl TestCluster {
@@ -47,12 +47,12 @@ impl TestCluster {
         Self::start_with(count, |_| None, BTreeMap::new()).await
     }
 
-    /// Starts a cluster whose programs support no protocol version above `newest`.
+    /// Starts a cluster whose nodes support no protocol version above `newest`.
     pub async fn start_with_protocol(count: u64, newest: Protocol) -> Self {
         Self::start_with(count, |_| None, (1..=count).map(|node| (node, newest)).collect()).await
     }
 
-    /// Starts a cluster with secured connections.
+    /// Starts a cluster whose connections use TLS.
     pub async fn start_secured(count: u64) -> Self {
         Self::start_with(count, |directory| Some(Authority::make(directory).unwrap()), BTreeMap::new()).await
     }
@@ -95,12 +95,13 @@ impl TestCluster {
         wait_until_ready(self.node(node)).await;
     }
 
-    /// Starts a node without waiting for readiness: it still has to join, has no quorum, or is expected to fail.
+    /// Starts a node without waiting for readiness. Use this for a node that has yet to join, has no quorum, or is
+    /// expected to fail.
     pub async fn spawn_node(&mut self, node: NodeId) {
         self.spawn_node_with(node, |_| {}).await;
     }
 
-    /// The same, with other settings for this start.
+    /// Starts a node without waiting for readiness, applying `edit` to its configuration for this start only.
     pub async fn spawn_node_with(&mut self, node: NodeId, edit: impl Fn(&mut NodeConfig)) {
         self.sockets.entry(node).or_insert_with(reserve_sockets);
         // a thread of this process may still be closing the stopped node's sockets and disks
@@ -146,7 +147,8 @@ impl TestCluster {
         authority.issue(role, &[], VALID, &self.directory.path().join("certificates"), file_name).unwrap()
     }
 
-    /// The identity of a client with such a certificate, or of one that trusts the CA and has no certificate.
+    /// Returns the TLS identity of a client with a certificate for `role`. With `None`, the client trusts the CA but
+    /// has no certificate.
     pub fn identity(&self, role: Option<Role>) -> TlsIdentity {
         let files = match role {
             Some(role) => self.issue(role, &role.uri().replace(['/', ':'], "-")).files,
@@ -155,13 +157,14 @@ impl TestCluster {
         TlsIdentity::calling(files).unwrap()
     }
 
-    /// The addresses of the nodes, and what a client with this role needs to connect.
+    /// Returns the nodes' addresses and the TLS identity for a client with the given role.
     pub fn access(&self, role: Option<Role>) -> Access {
         let addresses = self.sockets.values().map(|(grpc, _)| grpc.to_string()).collect();
         Access { addresses, tls: self.authority.as_ref().map(|_| self.identity(role)) }
     }
 
-    /// Gives stopped nodes new addresses. With `listed`, `--members` has them.
+    /// Assigns new addresses to stopped nodes. If `lists_members` is set, nodes are started with the new addresses in
+    /// `--members`.
     pub fn relocate(&mut self, nodes: &[NodeId], listed: bool) {
         self.listed = listed;
         self.sockets.extend(nodes.iter().map(|node| (*node, reserve_sockets())));
@@ -173,7 +176,7 @@ impl TestCluster {
         self.sockets.extend([(one, second), (other, first)]);
     }
 
-    /// Replaces a stopped node's program by one that supports this version.
+    /// Simulates replacing a stopped node's binary with one that supports protocol versions up to `newest`.
     pub fn replace_program(&mut self, node: NodeId, newest: Protocol) {
         self.newest.insert(node, newest);
     }

@@ -1,5 +1,5 @@
-//! Given any bytes from a client, another node or a disk, a node must refuse them, or decode exactly what they encode. It
-//! must not panic or allocate much more than the input's size.
+//! Fuzz targets. Given arbitrary bytes from a client, another node or a disk, a node must either refuse them or decode
+//! exactly what they encode. It must not panic or allocate much more than the input's size.
 //!
 //! libFuzzer runs these functions (`lab/fuzz`), and so do the node's property tests.
 
@@ -25,7 +25,7 @@ use storage::record::{seal_into, unseal};
 use tower::ServiceExt;
 use validator::message::{Announcement, ValidateReply, ValidateRequest};
 
-/// Decodes what the log and the snapshots store on disk.
+/// Fuzzes the decoding of on-disk log records and snapshot manifests.
 pub fn stored(bytes: &[u8]) {
     if let Some(tag) = bytes.first_chunk().map(|tag| u64::from_be_bytes(*tag))
         && let Ok(payload) = unseal(tag, &Bytes::copy_from_slice(bytes))
@@ -39,12 +39,12 @@ pub fn stored(bytes: &[u8]) {
     }
 }
 
-/// Decodes the consensus messages between nodes, and the records of the log.
+/// Fuzzes the decoding of consensus messages and log records.
 pub fn order(bytes: &[u8]) {
     sequencer::any_bytes(bytes);
 }
 
-/// Decodes the other messages between nodes and validators.
+/// Fuzzes the decoding of non-consensus messages between nodes and validators.
 pub fn between_nodes(bytes: &[u8]) {
     fn canonical<T: BorshDeserialize + BorshSerialize>(bytes: &[u8]) {
         if let Ok(value) = T::try_from_slice(bytes) {
@@ -108,7 +108,7 @@ pub fn messages(bytes: &[u8]) {
     });
 }
 
-/// Posts a body to `/v1/submissions`. Any body must get a response that names its fault or its outcomes.
+/// Posts the bytes to `/v1/submissions`, and asserts that the response contains either an error or definite outcomes.
 pub fn http_submission(bytes: &[u8]) {
     let fixture = FuzzNode::get();
     let request = Request::post("/v1/submissions").body(Body::from(bytes.to_vec())).expect("a request");
@@ -120,7 +120,8 @@ pub fn http_submission(bytes: &[u8]) {
     assert!(!answer.contains("\"unknown\""), "{answer}");
 }
 
-/// Submits a request through the gateway, the validator, the sequencer and the disk. Every submission must be answered.
+/// Submits a request through the gateway, the validator, the sequencer and the disk, and asserts that every submission
+/// gets a response.
 pub fn submission(bytes: &[u8]) {
     let Ok(mut request) = wire::SubmitRequest::decode(bytes) else { return };
     request.timeout_ms = 0;
@@ -146,7 +147,7 @@ pub fn submission(bytes: &[u8]) {
     }
 }
 
-/// A node in this process that forms a cluster of its own.
+/// An in-process, single-node cluster for the fuzz targets.
 struct FuzzNode {
     runtime: tokio::runtime::Runtime,
     node: RunningNode,

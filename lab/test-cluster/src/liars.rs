@@ -1,4 +1,5 @@
-//! A validator and a node that lie about signatures, and a validator that predates signing policies.
+//! Faulty test doubles: a validator that certifies invalid signatures, a node that falsifies evidence, and a validator
+//! that predates signing policies.
 
 use std::sync::Arc;
 
@@ -38,14 +39,14 @@ pub fn signature_of(signed: &SignedTransaction) -> Signature {
     decoded(signed).signatures[0]
 }
 
-/// The same transaction, signed by another key than its signer's.
+/// Returns the transaction with its signature replaced by one from `forger`.
 pub fn forged(signed: &SignedTransaction, forger: &Key) -> SignedTransaction {
     let Transaction { body, .. } = decoded(signed);
     let signatures = vec![forger.signing_key().sign_transaction(&body)];
     SignedTransaction::decode(Transaction { body, signatures }.encode().into()).unwrap()
 }
 
-/// A second valid signature: that of RFC 8032 with another nonce.
+/// Returns a second valid Ed25519 signature for the transaction, computed as in RFC 8032 but with a different nonce.
 pub fn signed_again(signed: &SignedTransaction, signer: &Key) -> Signature {
     let hash = |bytes: &[u8]| <[u8; 64]>::try_from(digest(&SHA512, bytes).as_ref()).unwrap();
     let secret = *hash(&signer.signing_key().seed()).first_chunk().unwrap();
@@ -118,7 +119,8 @@ async fn start_validator(service: Arc<dyn Service>, ledger: &str, key: &Key, nod
     drop(tokio::spawn(announcer.run()));
 }
 
-/// Starts a proxy of a node that changes the records in its evidence, and passes on all else. Returns its address.
+/// Starts a proxy for `node` that applies `falsify` to each batch record in the evidence stream and forwards all other
+/// calls. Returns the proxy's address.
 pub async fn start_lying_node(node: &str, lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static) -> String {
     let channel = Channel::from_shared(format!("http://{node}")).unwrap().connect_lazy();
     let liar = ProofsServer::new(LyingEvidence { node: ProofsClient::new(channel.clone()), lie: Arc::new(lie) });
@@ -130,7 +132,7 @@ pub async fn start_lying_node(node: &str, lie: impl Fn(&mut BatchRecord) + Send 
     serve(router.into()).await
 }
 
-/// The lie that serves another signature in the place of one.
+/// Returns a function that replaces the signature `real` with `served` in a batch record.
 pub fn replacing(real: Signature, served: Signature) -> impl Fn(&mut BatchRecord) + Send + Sync {
     move |record| {
         let mut bundle = unpack(&record.bundle, &Limits::V1).unwrap().into_owned();

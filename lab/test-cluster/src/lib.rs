@@ -1,4 +1,4 @@
-//! Nodes, provers and clients in a test's process. The product does not depend on it.
+//! Runs nodes, provers and clients inside a test's process. The product does not depend on this crate.
 #![allow(
     missing_docs,
     missing_debug_implementations,

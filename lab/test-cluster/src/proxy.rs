@@ -1,4 +1,4 @@
-//! A TCP proxy that a test can redirect: a load balancer, or a second address of a node.
+//! A TCP proxy that a test can redirect, to simulate a load balancer or a second address of a node.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
-/// Dropping it closes its port and its connections.
+/// A redirectable TCP proxy. Dropping it closes its port and its connections.
 pub struct TcpProxy {
     address: SocketAddr,
     state: Arc<Mutex<ProxyState>>,
@@ -20,7 +20,7 @@ struct ProxyState {
 }
 
 impl TcpProxy {
-    /// Listens on a reserved port.
+    /// Starts a proxy to `target` on a reserved port.
     pub async fn to(target: SocketAddr) -> Self {
         Self::listen(crate::addresses::free_addresses(1)[0], target).await
     }

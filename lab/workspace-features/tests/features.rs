@@ -1,4 +1,5 @@
-//! Checks this package's manifest. A feature that it does not ask for would make Cargo compile a library twice.
+//! Checks that this package enables every third-party feature that the workspace uses. A missing feature would make
+//! Cargo compile a library twice.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -7,7 +8,7 @@ use std::process::Command;
 /// A third-party library with its version, and its enabled features.
 type Library = (String, BTreeSet<String>);
 
-/// The libraries that Cargo reaches from the selected packages, along these kinds of dependencies.
+/// Returns the third-party libraries that `cargo tree` lists for the selected packages and dependency kinds.
 fn libraries(selection: &str, edges: &str) -> BTreeSet<Library> {
     let tree = ["tree", "--locked", "--prefix", "none", "--format", "{p}|{f}", selection, "--edges", edges];
     let output = Command::new(env!("CARGO")).args(tree).output().unwrap();
@@ -25,7 +26,8 @@ fn libraries(selection: &str, edges: &str) -> BTreeSet<Library> {
 fn this_package_asks_for_every_feature_of_every_library() {
     // Only the Python package uses PyO3, which `./demo` must not compile.
     let is_pyo3 = |(name, _): &&Library| name.starts_with("pyo3") || name.starts_with("target-lexicon ");
-    // Build scripts have their own copy of a library. The first pass leaves it out, so that it cannot hide a missing feature.
+    // Libraries are compiled separately for build scripts. The first iteration excludes build dependencies, so that
+    // they cannot hide a missing feature.
     for (own_edges, all_edges) in [("normal", "normal,dev"), ("normal,build", "normal,build,dev")] {
         let asked = libraries("--package=workspace-features", own_edges);
         assert_eq!(asked.iter().find(is_pyo3), None);

@@ -1,5 +1,5 @@
-//! The naive model of signing policies: a list of each party's changes. It shares only data types, identifiers and signature
-//! verification with the ledger.
+//! A reference model of signing policies, which stores a list of each party's policy changes. It shares only data
+//! types, identifiers and signature verification with the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::check::OrderedBatch;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// The policies at every log position so far.
+/// Tracks each party's signing policy at every replayed log position.
 #[derive(Debug, Default)]
 pub struct PolicyModel {
     changes: BTreeMap<Party, Vec<PolicyRecord>>,
@@ -31,7 +31,7 @@ impl PolicyModel {
     /// Replays the next batch, which may omit unrelated transactions. Does not verify signatures.
     ///
     /// # Errors
-    /// The first transaction that must not have a log position, with the reason.
+    /// Describes the first transaction that should not have been sequenced.
     pub fn apply(&mut self, batch: &OrderedBatch) -> Result<(), String> {
         let activates = |change| matches!(change, ConfigurationChange::RaiseProtocol(to) if to >= Protocol::POLICIES);
         let gap_ms = batch.head.log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
@@ -58,7 +58,7 @@ impl PolicyModel {
         self.changes.get(party).map_or(&[], Vec::as_slice)
     }
 
-    /// The state that applies to the transaction at this log position.
+    /// Returns the party's policy state that applies to the transaction at `position`.
     #[must_use]
     pub fn state_at(&self, party: &Party, position: Sequence) -> Option<&PolicyState> {
         self.changes(party).iter().rfind(|change| change.sequence < position).map(|change| &change.state)

@@ -12,7 +12,7 @@ use crate::history::sdk::{SdkAmount, SdkReference, SdkSettlement, SdkState, SdkT
 pub struct SettlementLog {
     /// The events, in log order.
     pub events: Vec<LoggedEvent>,
-    /// The batches that changed a party's holdings by more or less than their events say.
+    /// The batches in which the change to a party's holdings does not match the batch's events.
     pub unexplained_batches: Vec<u64>,
     /// The log time of the last batch, in milliseconds.
     pub end_ms: u64,
@@ -25,21 +25,18 @@ pub struct SettlementLog {
 pub struct LoggedEvent {
     /// The kind of change.
     pub kind: EventKind,
-    /// The new state. It has only the references that this event used up.
+    /// The settlement's new state. Its `references` are only those that this event consumed.
     pub settlement: SdkSettlement,
-    /// The index of the proposal that this event ends.
+    /// The index of the proposal event that this event settles or otherwise closes.
     pub proposal: Option<usize>,
     /// The log time, in milliseconds.
     pub time_ms: u64,
-    /// When a proposal expires, in milliseconds.
+    /// The expiry time of the proposal, in Unix milliseconds.
     pub expires_ms: Option<u64>,
 }
 
 impl SettlementLog {
     /// Appends the events of the next batch that involve these parties.
-    ///
-    /// # Errors
-    /// If the batch cannot be decoded.
     pub fn append(&mut self, batch: &BatchRecord, parties: &[Party]) -> Result<(), BatchFault> {
         let update = batch.update(&Limits::V1)?;
         self.end_ms = batch.head.log_time.unix_millis();

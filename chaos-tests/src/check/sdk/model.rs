@@ -1,4 +1,5 @@
-//! Relates the events of the log to the calls that caused or reported them. A *prefix* is a number of events.
+//! Relates the events in the log to the calls that caused or reported them. A *prefix* of the log is identified by its
+//! number of events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -11,16 +12,16 @@ use crate::history::sdk::{SdkCall, SdkMethod, SdkReference, SdkResult, SdkSettle
 
 pub(super) struct SettlementModel<'a> {
     pub(super) log: &'a SettlementLog,
-    /// The event that used up each party's reference.
+    /// The index of the event that consumed each (party, reference) pair.
     uses: BTreeMap<(&'a str, &'a str), usize>,
-    /// The event that ended each proposal.
+    /// Maps the index of each proposal event to the index of the event that closed the proposal.
     endings: BTreeMap<usize, usize>,
     by_transaction: BTreeMap<&'a str, Vec<usize>>,
     /// For each event, when an application first saw this event or a later one.
     seen: Vec<u64>,
     /// For each event, when this event and all earlier ones had been requested.
     requested: Vec<u64>,
-    /// The funds of each party and asset, locked or not, from each prefix at which they change.
+    /// The total balance (available and locked) by party and asset, keyed by each log prefix at which it changes.
     funds: BTreeMap<&'a str, BTreeMap<&'a str, BTreeMap<usize, i128>>>,
 }
 
@@ -49,30 +50,30 @@ impl<'a> SettlementModel<'a> {
         model
     }
 
-    /// The prefixes that the log may have had during a call.
+    /// Returns the range of event counts that the log may have had during the call.
     pub(super) fn window(&self, call: &SdkCall) -> RangeInclusive<usize> {
         let answered = call.answered.unwrap_or(u64::MAX);
         self.seen.partition_point(|at| *at < call.invoked)..=self.requested.partition_point(|at| *at < answered)
     }
 
-    /// The event within a prefix that used up a party's reference.
+    /// Returns the index of the event that consumed the party's reference, if it is among the first `prefix` events.
     pub(super) fn first_use(&self, party: &str, reference: &str, prefix: usize) -> Option<usize> {
         self.uses.get(&(party, reference)).copied().filter(|index| *index < prefix)
     }
 
-    /// The last event within a prefix of the settlement that has a party's reference.
+    /// Returns the latest of the first `prefix` events that belongs to the settlement with the party's reference.
     pub(super) fn current(&self, party: &str, reference: &str, prefix: usize) -> Option<&'a LoggedEvent> {
         let first = self.first_use(party, reference, prefix)?;
         self.log.events.get(self.endings.get(&first).copied().filter(|index| *index < prefix).unwrap_or(first))
     }
 
-    /// Whether log time may have reached a deadline while the log had this prefix.
+    /// Returns whether log time may have reached the deadline while the log had `prefix` events.
     pub(super) fn may_have_passed(&self, deadline_ms: Option<u64>, prefix: usize) -> bool {
         let latest = self.log.events.get(prefix).map_or(self.log.end_ms, |next| next.time_ms);
         deadline_ms.is_some_and(|deadline| deadline <= latest)
     }
 
-    /// A party's funds after a prefix, by asset. Assets that it does not hold are omitted.
+    /// Returns the party's non-zero balances after the first `prefix` events, by asset.
     pub(super) fn funds(&self, party: &str, prefix: usize) -> BTreeMap<&'a str, i128> {
         let assets = self.funds.get(party).into_iter().flatten();
         let held = assets.filter_map(|(asset, changes)| Some((*asset, *changes.range(..=prefix).next_back()?.1)));
@@ -86,7 +87,8 @@ impl<'a> SettlementModel<'a> {
             && batch.is_some_and(|it| it <= self.log.pruned_through)
     }
 
-    /// Whether a reported settlement is this event. The end of a proposal may list the references of either party.
+    /// Returns whether a reported settlement matches the event. An event that closes a proposal may list the references
+    /// of either party.
     pub(super) fn describes(&self, reported: &SdkSettlement, event: &LoggedEvent) -> bool {
         let logged = &event.settlement;
         (reported.state, &reported.transaction, reported.batch, &reported.terms)
@@ -103,7 +105,7 @@ impl<'a> SettlementModel<'a> {
         candidates.iter().copied().find(|index| self.describes(reported, &self.log.events[*index]))
     }
 
-    /// The references of an event and of the proposal that it ends.
+    /// Returns the references of an event and of the proposal that it closes.
     fn references<'b>(&'b self, event: &'b LoggedEvent) -> impl Iterator<Item = &'b SdkReference> {
         let proposal = event.proposal.map(|index| &self.log.events[index]);
         [event].into_iter().chain(proposal).flat_map(|event| &event.settlement.references)
@@ -178,7 +180,8 @@ impl<'a> SettlementModel<'a> {
     }
 }
 
-/// The calls that an event requires. Anybody may return the funds of an expired proposal.
+/// Returns the SDK methods that must have been called for the event to occur. An expiry requires none, because any
+/// party may refund an expired proposal.
 pub(super) const fn causes(event: &LoggedEvent) -> &'static [SdkMethod] {
     match event.kind {
         EventKind::Issued => &[SdkMethod::Issue],
@@ -197,7 +200,7 @@ pub(super) const fn uses_reference(method: SdkMethod) -> bool {
     method.is_write() && !matches!(method, SdkMethod::Reject | SdkMethod::Withdraw)
 }
 
-/// When the first of these calls began that may have caused an event.
+/// Returns the invocation time of the earliest of `calls` that could have caused the event.
 fn earliest_cause(event: &LoggedEvent, mut calls: Vec<&SdkCall>) -> Result<u64, (Property, String)> {
     calls.retain(|call| event.has_transfers(&call.request.transfers));
     let call = *calls.first().ok_or_else(|| (Property::AsWritten, "which no call had requested".to_owned()))?;

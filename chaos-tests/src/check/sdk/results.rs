@@ -20,7 +20,8 @@ const PROPOSAL_ENDED: u16 = 422;
 const TRADE_MISMATCH: u16 = 432;
 const VALID_TOO_LONG: u16 = 443;
 pub(crate) const OFFER_EXPIRED: u16 = 442;
-/// The errors of a lost race for outputs. 401 is one of them because the workload's proposals never lock scarce funds.
+/// The error codes that result from losing a race for outputs. Code 401 is included because the workload's proposals
+/// never lock scarce funds.
 const CONTENTION: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
@@ -30,7 +31,8 @@ pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &m
         findings.count_checks(property, 1);
         let SdkRequest { method, party, reference, .. } = &call.request;
         let swap = (call.process, party, reference);
-        // These two steps of a swap do not read the ledger, so they know only the calls of their own process.
+        // `Countersign` and `Complete` do not read the ledger, so they know only about earlier calls in the same
+        // process.
         let is_first_in_process = match (method, result) {
             (Countersign, _) => result.is_definite() && countersigned.insert(swap),
             (Complete, SdkResult::Settlement(_)) => offered.remove(&swap),
@@ -57,7 +59,8 @@ fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult,
         SdkResult::Settlement(reported) => {
             check_settlement(model, call, reported, is_first_in_process && call.request.method == Complete)
         }
-        // A process that has not seen the reference may countersign again. `Once` checks that this cannot settle.
+        // A process that has not seen the reference may countersign again. The `AtMostOnce` check verifies that the
+        // duplicate never settles.
         SdkResult::Message(_) if call.request.method == Countersign && is_first_in_process => Ok(()),
         SdkResult::Unused | SdkResult::Message(_) => check_unused(model, call),
         SdkResult::Balances(reported) => check_balances(model, call, reported),
@@ -129,7 +132,7 @@ fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure)
     }
 }
 
-/// Whether a call could be rejected with this code while the log had this prefix.
+/// Returns whether the call could legitimately be rejected with `code` while the log had `prefix` events.
 fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: usize) -> bool {
     let request = &call.request;
     let is_unused = model.first_use(&request.party, &request.reference, prefix).is_none();
@@ -155,8 +158,8 @@ fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: 
     }
 }
 
-/// Whether the payer's funds at the start of a call, less its payments up to a prefix, do not cover a transfer. The SDK need
-/// not count funds that arrive during the call.
+/// Returns whether the payer's balance at the start of the call, minus its payments up to `prefix`, is less than the
+/// transfer's amount. The SDK need not count funds that arrive during the call.
 fn lacks_funds(model: &SettlementModel<'_>, transfer: &SdkTransfer, start: usize, prefix: usize) -> bool {
     let held = |prefix| model.funds(&transfer.payer, prefix).get(transfer.amount.asset.as_str()).copied().unwrap_or(0);
     let spent: i128 = (start..prefix).map(|before| (held(before) - held(before + 1)).max(0)).sum();
@@ -172,7 +175,7 @@ fn is_conflict(model: &SettlementModel<'_>, call: &SdkCall) -> bool {
     uses_reference(method) && used.is_some_and(|index| differs(&model.log.events[index]))
 }
 
-/// The party whose reference a request names.
+/// Returns the party that owns the reference in the request.
 fn owner(request: &SdkRequest) -> &str {
     request.counterparty().filter(|_| request.method == Reject).unwrap_or(&request.party)
 }

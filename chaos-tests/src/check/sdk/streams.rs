@@ -8,7 +8,8 @@ use super::model::SettlementModel;
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::{SdkCall, SdkEvent, SdkMethod, SdkResult};
 
-/// The prefixes that each cursor of each party may stand for. The cursor of an event stands for exactly one.
+/// For each (party, cursor) pair, the range of log prefixes to which the cursor may point. An event's cursor points to
+/// exactly one prefix.
 type Cursors<'a> = BTreeMap<(&'a str, &'a str), RangeInclusive<usize>>;
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {

@@ -26,13 +26,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The copied part of a node's log.
 #[derive(Debug, Default)]
 pub(super) struct CopiedLog {
-    /// Holds only the outcomes of this run's transactions. Has gaps where the node pruned batches before they were copied.
+    /// The copied batches, with only the outcomes of this run's transactions. There are gaps where the node pruned
+    /// batches before they were copied.
     pub(super) batches: ReportedOrder,
     /// The first batch in which another client changed the holdings of this run's parties, which the model cannot replay.
     pub(super) interference: Option<u64>,
 }
 
-/// Follows one node.
+/// Continuously copies one node's log and detects rollbacks.
 pub(super) struct LogFollower {
     pub(super) address: String,
     access: Access,
@@ -72,7 +73,7 @@ impl LogFollower {
             let reached = log.batches.get(log.batches.partition_point(|(head, ..)| head.batch < target.batch));
             reached.is_some_and(|(head, ..)| *head == target || head.batch > target.batch)
         };
-        // After a rollback to before the start, there is nothing to copy.
+        // If the node was rolled back to before the check started, there is nothing to copy.
         let is_complete =
             |log: &CopiedLog| if target.batch < self.first_batch { log.batches.is_empty() } else { has_target(log) };
         let mut log = self.log.subscribe();
@@ -132,8 +133,8 @@ impl LogFollower {
         self.context.violation(Property::AppendOnly, what);
     }
 
-    /// Whether another client paid one of this run's parties or returned an expired allocation, which anybody may do. Spending
-    /// any other output takes this run's keys, and is reported as a violation.
+    /// Returns whether another client paid one of this run's parties or refunded an expired allocation, which any
+    /// client may do. Spending any other output requires this run's keys, and is reported as a violation.
     fn has_interference(&self, update: &Update) -> bool {
         let is_own = |transaction| self.context.has_submitted(transaction);
         let mut found = update.created.iter().any(|output| {

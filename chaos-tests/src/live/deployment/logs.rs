@@ -41,8 +41,8 @@ pub(super) fn replay(log: &[ReportedBatch], start: &ClusterStart, journal: &Jour
     }
 }
 
-/// Names the acknowledged transactions that are missing from nodes. For runs in which there is no single log to replay. Each
-/// copy has to reach its node's final head.
+/// Reports acknowledged transactions that are missing from a node's log. Used when there is no single log to replay.
+/// Each copied log must reach its node's final head.
 pub(super) fn find_lost(
     copies: &[(String, ReportedOrder)],
     start: &Head,
@@ -70,7 +70,8 @@ pub(super) fn find_lost(
     }
 }
 
-/// Takes outcomes that the clients never learned from the log. On a pruned ledger, a retry may come too late for that.
+/// Fills in the journal's unknown outcomes from the log. On a pruned ledger, a client's retry may come too late to
+/// obtain them.
 pub(super) fn resolve_unknown<'a>(
     log: &[ReportedBatch],
     journal: &'a Journal,

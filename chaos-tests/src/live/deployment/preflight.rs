@@ -23,7 +23,7 @@ pub(super) struct ClusterStart {
     pub(super) head: Head,
     pub(super) settings: GovernedSettings,
     pub(super) voters: usize,
-    /// The members that no endpoint leads to.
+    /// The ids of the members that are not among the given endpoints.
     pub(super) unlisted: BTreeSet<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Keeps faults in place until the availability check has a verdict.
+//! Keeps each fault active until the availability check has a verdict.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl LiveNemesis<'_> {
-    /// Waits while a fault impairs these nodes. If a healthy majority remains, the wait continues beyond `duration_min`
-    /// until every client commits again. Returns how long it took.
+    /// Waits for at least `duration_min` while a fault affects the `impaired` nodes. If a healthy majority remains,
+    /// also waits until every client commits again. Returns the elapsed time.
     pub(super) async fn hold(&self, impaired: &[usize], duration_min: Duration) -> Duration {
         let began = Instant::now();
         if self.must_be_available(impaired) {
@@ -45,7 +45,8 @@ impl LiveNemesis<'_> {
         has_connected_majority(members.len(), &healthy, &reaches)
     }
 
-    /// Waits briefly for all members to recover from the last fault. Those that do not are not healthy during the next one.
+    /// Waits briefly for all members to recover from the last fault. Members that do not recover in time count as
+    /// unhealthy during the next fault.
     pub(super) async fn await_catch_up(&mut self) {
         let (deadline, mut target) = (Instant::now() + SETTLE_TIMEOUT, None);
         self.lagging = self.cluster.members();
@@ -59,7 +60,7 @@ impl LiveNemesis<'_> {
         }
     }
 
-    /// Lets the workloads run undisturbed if the faults have left them too little time for a verdict.
+    /// Lets the workloads run without faults if they have had too little outage-free time for the coverage check.
     pub(super) async fn await_activity(&self) {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while !self.context.activity().is_sufficient(self.context.now() + SETTLE_TIMEOUT) && Instant::now() < deadline {

@@ -1,4 +1,5 @@
-//! Flips bits in the tables of running nodes. Each has to find the corruption and repair itself, without any command.
+//! Flips bits in the tables of running nodes. Each node must detect the corruption and repair itself without operator
+//! action.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{LiveNemesis, READY_TIMEOUT, names};
 
-/// A compaction can delete a file without reading the flipped bit. If nothing is found in this time, another bit is flipped.
+/// How long to wait for the node to detect a flipped bit before flipping another. A compaction can delete the file
+/// without ever reading the bit.
 const FLIP_INTERVAL: Duration = Duration::from_secs(10);
 
 impl LiveNemesis<'_> {
@@ -31,9 +33,9 @@ impl LiveNemesis<'_> {
         Ok(done.join("; "))
     }
 
-    /// Returns where the last bit was flipped.
+    /// Flips bits in the node's tables until it reports a repair. Returns the location of the last flipped bit.
     async fn corrupt_until_repaired(&mut self, position: usize) -> anyhow::Result<String> {
-        // a young node has not written a table file yet
+        // force a flush, because a new node may not have written a table file yet
         self.ask_snapshot(position).await;
         let deadline = Instant::now() + READY_TIMEOUT * 2 + self.cluster.copy_timeout().await;
         let (mut flipped, mut flip_due) = (None, Instant::now());

@@ -1,4 +1,5 @@
-//! Faults of disks. A node whose disk fails, is full or is damaged has to stop or repair itself, and must never give a wrong answer.
+//! Disk faults. A node whose disk fails, is full or is corrupt must exit or repair itself, and must never return a
+//! wrong response.
 
 use std::cell::Cell;
 use std::process::Command;
@@ -11,11 +12,11 @@ use tokio::time::{Instant, sleep};
 use super::{DETECTION_TIMEOUT, LiveNemesis, READY_TIMEOUT, names};
 use crate::live::read_back;
 
-/// A node hides a short stall of its disk in its buffers, so some stalls last longer.
+/// The duration of an occasional long disk stall. A node's buffers can hide shorter stalls.
 const LONG_STALL: Duration = Duration::from_secs(15);
-/// Exit codes of a node that finds its disk unusable: at its start, or later.
+/// The exit codes of a node that finds its disk unusable, at startup or while running.
 const DISK_EXIT_CODES: [Option<i32>; 2] = [Some(1), Some(70)];
-/// Runs a program of which every tenth sync, counted per thread, fails without being carried out.
+/// A command prefix that makes every tenth sync of each thread fail without being executed.
 const SYNCS_FAIL: [&str; 8] = [
     "strace",
     "--daemonize",
@@ -27,7 +28,7 @@ const SYNCS_FAIL: [&str; 8] = [
     "--inject=fsync,fdatasync:error=EIO:when=10+10",
 ];
 
-/// Whether this machine can make a program's syncs fail.
+/// Returns whether this machine can inject sync failures with `strace`.
 pub(in crate::live) fn syncs_can_fail() -> bool {
     let [program, options @ ..] = SYNCS_FAIL;
     Command::new(program).args(options).arg("true").status().is_ok_and(|status| status.success())
@@ -49,12 +50,12 @@ impl LiveNemesis<'_> {
         Ok(format!("{}, down for {down:?}", names(positions)))
     }
 
-    /// A node has to end with a message when its reserved space is used up, and again when it is restarted on a disk that is
-    /// still full.
+    /// Fills a node's disk. The node must exit with an error message when its reserved space runs out, and again when
+    /// it is restarted on the still-full disk.
     pub(super) async fn full_disk(&mut self) -> anyhow::Result<String> {
         let position = self.some_member()?;
         self.cluster.nodes[position].disk.fill()?;
-        // the log has reserved space that lasts for long, but the tables have not
+        // force a write to the tables, because the log's reserved space would last a long time
         self.ask_snapshot(position).await;
         let under_load = self.await_disk_full_exit(position).await;
         self.cluster.nodes[position].disk.fill()?;
@@ -71,12 +72,12 @@ impl LiveNemesis<'_> {
         ))
     }
 
-    /// Checks that the node ends on its own and reports that no space is left. It is not running afterwards.
+    /// Checks that the node exits by itself with a "no space left" error. Kills the node if it keeps running.
     async fn await_disk_full_exit(&mut self, position: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + DETECTION_TIMEOUT;
         let mut ended = None;
         while ended.is_none() && Instant::now() < deadline {
-            // a node that purges its log frees space, and would rightly continue
+            // refill the disk, because a node that purges its log frees space and could legitimately keep running
             self.cluster.nodes[position].disk.fill()?;
             ended = self.await_exit(position, Duration::from_millis(500)).await;
         }
@@ -115,7 +116,8 @@ impl LiveNemesis<'_> {
         } else {
             (vec![self.leader_or_some_member().await?], [200, 600])
         };
-        // The number of stalls depends on timing, so they must not draw from the sequence of faults.
+        // Use a separate generator, because the number of stalls depends on timing and must not change the seeded fault
+        // sequence.
         let (dice, is_over) = (self.dice.branch(), Cell::new(false));
         let holding = async {
             let duration = self.hold(&targets, self.fault_duration()).await;
@@ -145,7 +147,8 @@ impl LiveNemesis<'_> {
         Ok(format!("{} exited ({ended}) and recovered", names(&[position])))
     }
 
-    /// A node has to end after a failed sync: the disk may have dropped the data, and the next sync would still succeed.
+    /// Makes a node's syncs fail, and checks that the node exits. It must not continue, because the disk may have
+    /// dropped the data even though the next sync would succeed.
     pub(super) async fn fail_syncs(&mut self) -> anyhow::Result<String> {
         let position = self.some_member()?;
         self.cluster.nodes[position].process.kill().await;
@@ -158,11 +161,12 @@ impl LiveNemesis<'_> {
         Ok(format!("the node exited ({status}); then power was cut: {lost}"))
     }
 
-    /// The damaged node has to refuse, or to report the same order as the leader; it must never start on a damaged log. Finally a
-    /// new member replaces it, because there may be damage that no read has met yet.
+    /// Flips a bit on a follower's disk. The node must either refuse to serve or report the same log as the leader, and
+    /// must never start with a corrupt log. A new member then replaces it, because some corruption may not have been
+    /// read yet.
     ///
-    /// The node is stopped in an orderly way first: after a crash, a torn last write that was never acknowledged looks like
-    /// damage.
+    /// The node is first stopped gracefully, because after a crash, an unacknowledged torn write is indistinguishable
+    /// from corruption.
     pub(super) async fn flip_bit(&mut self) -> anyhow::Result<String> {
         let position = self.follower().await?;
         let stopped = self.cluster.nodes[position].process.stop().await;
@@ -180,7 +184,8 @@ impl LiveNemesis<'_> {
         Ok(format!("{}: {}: {how}; {replaced}", names(&[position]), flipped.what))
     }
 
-    /// Reads everything that a damaged node reports. Returns whether it ended because of the damage, and a description.
+    /// Reads the whole log from a node with a corrupt disk. Returns whether the node exited because of the corruption,
+    /// and a description.
     async fn inspect_damaged(&mut self, position: usize) -> anyhow::Result<(bool, String)> {
         let deadline = Instant::now() + READY_TIMEOUT + self.cluster.copy_timeout().await;
         let (mut ended, mut is_ready) = (None, false);
@@ -211,7 +216,7 @@ impl LiveNemesis<'_> {
         })
     }
 
-    /// Compares a node's whole order with the leader's. Returns the number of batches, or the node's error.
+    /// Compares a node's whole log with the leader's. Returns the number of batches, or the node's error.
     pub(super) async fn audit(&mut self, position: usize) -> anyhow::Result<Result<usize, Problem>> {
         let leader = self.leader().await?;
         let (audited, sound) = (self.cluster.direct(position)?, self.cluster.direct(leader)?);

@@ -14,11 +14,11 @@ use crate::dice::lock;
 use crate::impairments::{Impairments, PAUSE_INTERVAL};
 use crate::live::links::node_number;
 
-/// Long enough for a leader to give way, and for its successor to do so too.
+/// The minimum duration of an impairment: long enough for the leader, and then its successor, to step down.
 const DURATION_MIN: Duration = Duration::from_secs(8);
 /// The data that the workloads keep in flight, in bytes.
 const WORKLOAD_BYTES: usize = 256 * 1024;
-/// On a busy machine, a short pause can become a long one.
+/// The number of extra elections tolerated, because a busy machine can turn a short pause into a long one.
 const SPARE_ELECTIONS: u64 = 2;
 /// The time for which a slow disk works between two stalls.
 const STALL_INTERVAL: Duration = Duration::from_millis(10);

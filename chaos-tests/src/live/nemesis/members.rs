@@ -1,4 +1,4 @@
-//! Changes of members and of the leader, and snapshots, while the load goes on.
+//! Membership changes, leadership transfers and snapshots under load.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 use super::{DETECTION_TIMEOUT, LiveNemesis, READY_TIMEOUT, names};
 
 impl LiveNemesis<'_> {
-    /// Replaces a member for good by a new one with an empty disk.
+    /// Permanently replaces a member with a new one that has an empty disk.
     pub(super) async fn replace(&mut self, position: usize) -> anyhow::Result<String> {
         let old = self.cluster.nodes[position].id;
         self.cluster.remove(position).await?;
@@ -21,7 +21,7 @@ impl LiveNemesis<'_> {
         Ok(format!("node {new} replaced node {old}"))
     }
 
-    /// Adds a member at the spare place, or removes it again.
+    /// Adds a member in the spare slot, or removes the member that is already there.
     pub(super) async fn change_members(&mut self) -> anyhow::Result<String> {
         let spare = self.cluster.nodes.len() - 1;
         if self.cluster.nodes[spare].member {
@@ -35,7 +35,8 @@ impl LiveNemesis<'_> {
         Ok(format!("node {} joined at n{}", self.cluster.nodes[spare].id, spare + 1))
     }
 
-    /// Asks a node for a snapshot, which makes it flush its tables. Failures do not matter: it does so on its own later.
+    /// Asks a node to take a snapshot, which flushes its tables. Failures are ignored, because the node eventually
+    /// flushes by itself.
     pub(super) async fn ask_snapshot(&self, position: usize) {
         let address = self.cluster.nodes[position].grpc;
         let asked = async {

@@ -1,4 +1,4 @@
-//! Faults of the network. They last until it is healed, except for resets.
+//! Network faults. Except for connection resets, they last until the network is healed.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use super::{LiveNemesis, names};
 use crate::live::links::{FirewallAction, LinkConditions};
 use crate::live::network::{LinkEnd, LiveNetwork, NAME_SERVERS};
 
-/// How often the kernel cuts links instead of the proxies, in thousandths, if it can.
+/// The probability, in thousandths, that a link is cut in the kernel (where supported) instead of in the proxies.
 const BY_KERNEL_PER_MILLE: u32 = 500;
 
 impl LiveNemesis<'_> {
-    /// All places on the network.
+    /// Returns every network endpoint: the members, the validators, the prover and the clients.
     fn places(&self) -> Vec<LinkEnd> {
         let nodes = self.cluster.members().into_iter().map(LinkEnd::Node);
         let validators = (0..self.cluster.validators()).map(LinkEnd::Validator);
         nodes.chain(validators).chain([LinkEnd::Prover, LinkEnd::Clients]).collect()
     }
 
-    /// Cuts links in these directions, and returns what cut them.
+    /// Cuts links in the given directions, and returns the name of the mechanism used (kernel or proxies).
     fn cut(&self, directions: &[(LinkEnd, LinkEnd)]) -> anyhow::Result<&'static str> {
-        // drawn even if the kernel cannot do it, so that later draws are the same on every machine
+        // draw even if the kernel cannot cut links, so that later draws are the same on every machine
         let by_kernel = self.dice.chance(BY_KERNEL_PER_MILLE) && self.links.network().can_cut();
         self.links.cut(directions, by_kernel).context("the network cannot be cut")?;
         Ok(if by_kernel { "the kernel" } else { "the proxies" })
@@ -39,7 +39,7 @@ impl LiveNemesis<'_> {
             minority.push(others.swap_remove(usize::try_from(drawn)?));
         }
         let cut: Vec<LinkEnd> = minority.iter().copied().map(LinkEnd::Node).collect();
-        // clients still reach both sides: the minority must not give them wrong answers
+        // clients still reach both sides, which tests that the minority returns no wrong responses
         let mut directions = Vec::new();
         for left in &cut {
             for right in self.places().into_iter().filter(|place| !cut.contains(place) && *place != LinkEnd::Clients) {
@@ -88,7 +88,7 @@ impl LiveNemesis<'_> {
     pub(super) fn silence_name_servers(&self) -> anyhow::Result<String> {
         let count = if self.dice.chance(500) { 1 } else { NAME_SERVERS.len() };
         self.links.name_servers().context("there are no name servers")?.set_silent(count);
-        // Established connections need no lookups.
+        // Reset all connections to force new DNS lookups.
         self.links.reset();
         Ok(format!("{count} of {} name servers", NAME_SERVERS.len()))
     }

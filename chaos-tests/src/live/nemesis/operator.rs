@@ -1,4 +1,5 @@
-//! An operator's mistakes with real processes. A process that is no member has to end by itself, and say why.
+//! Operator mistakes, such as starting a node from a cloned disk. A process that is not a valid member must exit by
+//! itself and log the reason.
 
 use std::fs;
 use std::path::Path;
@@ -9,11 +10,11 @@ use tokio::time::sleep;
 
 use super::{DETECTION_TIMEOUT, LiveNemesis, names};
 
-/// What a node says on a disk that is not the member's.
+/// The text that a node logs when it is started on a cloned or rolled-back disk.
 const COPY_MESSAGE: &str = "cloned disk";
 
 impl LiveNemesis<'_> {
-    /// Two members change places for good.
+    /// Permanently swaps the network addresses of the leader and a follower.
     pub(super) async fn swap_addresses(&mut self) -> anyhow::Result<String> {
         let positions = [self.leader().await?, self.follower().await?];
         let Ok([one, other]) = self.cluster.nodes.get_disjoint_mut(positions) else {
@@ -55,7 +56,8 @@ impl LiveNemesis<'_> {
         refused
     }
 
-    /// The copy starts at the spare place while its member is down.
+    /// Starts an outdated clone of a member's disk in the spare slot while the member is down, and checks that the
+    /// clone exits.
     pub(super) async fn clone_disk(&mut self) -> anyhow::Result<String> {
         let spare = self.vacate_spare().await?;
         let position = self.some_member()?;
@@ -67,7 +69,7 @@ impl LiveNemesis<'_> {
         refused
     }
 
-    /// A member is replaced, and then starts again at the spare place.
+    /// Replaces a member, restarts the removed member in the spare slot, and checks that it exits.
     pub(super) async fn start_removed_node(&mut self) -> anyhow::Result<String> {
         let spare = self.vacate_spare().await?;
         let position = self.some_member()?;
@@ -78,7 +80,7 @@ impl LiveNemesis<'_> {
         Ok(format!("{replaced}; {}", self.start_non_member(spare, "was removed").await?))
     }
 
-    /// Copies a member's disk while it is down, and lets it go on for a while.
+    /// Kills a member, copies its disk, restarts it, and lets it run so that the copy becomes outdated.
     async fn copy_during_restart(&mut self, position: usize, to: &Path) -> anyhow::Result<()> {
         self.cluster.nodes[position].process.kill().await;
         copy(&self.cluster.nodes[position].disk.data(), to)?;
@@ -87,7 +89,7 @@ impl LiveNemesis<'_> {
         Ok(())
     }
 
-    /// The position of the spare place, without a member and without data.
+    /// Removes any member and data from the spare slot, and returns the slot.
     async fn vacate_spare(&mut self) -> anyhow::Result<usize> {
         let spare = self.cluster.nodes.len() - 1;
         if self.cluster.nodes[spare].member {
@@ -97,7 +99,7 @@ impl LiveNemesis<'_> {
         Ok(spare)
     }
 
-    /// Starts a process that has to end with these words. It does not run afterwards.
+    /// Starts a node that must exit and log `expected_message`. Kills the node if it keeps running.
     async fn start_non_member(&mut self, position: usize, words: &str) -> anyhow::Result<String> {
         self.cluster.start_node(position)?;
         let ended = self.await_exit(position, DETECTION_TIMEOUT).await;

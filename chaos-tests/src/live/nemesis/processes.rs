@@ -1,4 +1,4 @@
-//! Faults of processes: kills, freezes, restarts and wrong clocks.
+//! Process faults: kills, freezes, restarts and clock skew.
 
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{LiveNemesis, READY_TIMEOUT, names};
 
-/// Range of the clocks' offsets, in milliseconds: a few seconds for all, up to a day for one.
+/// The largest clock offset that all nodes may have at once, in milliseconds. A single node may be off by up to
+/// `DAY_MS`.
 const SKEW_MS: i64 = 3_000;
 const DAY_MS: i64 = 86_400_000;
 
@@ -17,7 +18,8 @@ impl LiveNemesis<'_> {
             self.cluster.start_node(*position)?;
         }
         if self.overlapping.is_some() {
-            // in a disturbed network the nodes may not become ready: let them run for a while, then heal it
+            // the nodes may not become ready during a network fault, so let them run for a while and then heal the
+            // network
             sleep(self.downtime()).await;
             self.heal_network()?;
         }
@@ -77,7 +79,7 @@ impl LiveNemesis<'_> {
         let position = self.some_member()?;
         let mut others = self.cluster.nodes.iter().enumerate().filter(|(other, _)| *other != position);
         let others_are_right = others.all(|(_, node)| node.clock_offset_ms.abs() <= SKEW_MS);
-        // only one clock may be wholly wrong
+        // only one clock at a time may have a large offset
         let range = if self.dice.chance(500) && others_are_right { DAY_MS } else { SKEW_MS };
         let offset = i64::try_from(self.dice.between(0..=2 * range.unsigned_abs()))? - range;
         self.cluster.nodes[position].clock_offset_ms = offset;
@@ -86,7 +88,7 @@ impl LiveNemesis<'_> {
         Ok(format!("the clock of {} is now offset by {offset} ms", names(&[position])))
     }
 
-    /// Waits until the node ends on its own, and returns its exit status.
+    /// Waits for the node to exit by itself. Returns its exit status, or `None` if `time_limit` passes first.
     pub(super) async fn await_exit(&mut self, position: usize, time_limit: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + time_limit;
         while Instant::now() < deadline {

@@ -1,4 +1,5 @@
-//! All processes on this machine's loopback. This needs no privilege, but the kernel cannot separate them.
+//! Runs all processes on the loopback interface. This needs no privileges, but the kernel cannot partition the
+//! processes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +9,7 @@ use std::sync::Mutex;
 use super::{LinkEnd, ProcessAddresses};
 use crate::dice::lock;
 
-/// The process at each place.
+/// The loopback network, which identifies link ends by process id.
 #[derive(Debug, Default)]
 pub(in crate::live) struct Loopback {
     pids: Mutex<BTreeMap<u32, LinkEnd>>,
@@ -17,7 +18,7 @@ pub(in crate::live) struct Loopback {
 /// Finds two free ports.
 pub(super) fn site() -> io::Result<ProcessAddresses> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    // hold both until both are known, so that they differ
+    // keep both listeners open until both ports are known, so that the ports differ
     let (grpc, http) = (TcpListener::bind(any)?, TcpListener::bind(any)?);
     Ok(ProcessAddresses { grpc: grpc.local_addr()?, http: http.local_addr()?, proxy_address: any })
 }
@@ -29,7 +30,7 @@ impl Loopback {
         pids.insert(pid, place);
     }
 
-    /// The place of a connection's other end: the kernel knows the socket and the process that holds it.
+    /// Identifies the process that opened a connection, by asking the kernel which process owns the socket.
     pub(super) fn owner(&self, peer: SocketAddr, here: SocketAddr) -> LinkEnd {
         let pids = lock(&self.pids).clone();
         relay::connection_owner(peer, here, pids).unwrap_or(LinkEnd::Clients)

@@ -1,4 +1,4 @@
-//! A network namespace for each process, connected to a bridge in another namespace, where the runner is.
+//! Gives each process its own network namespace, connected to a bridge in a hub namespace that contains the runner.
 //!
 //! ```text
 //!   namespace of n1          hub: the runner's threads, its clients and proxies           namespace of n2
@@ -7,11 +7,11 @@
 //!  └───────────────┘        │        10.88.17.1 proxy of n1, 10.88.17.2 of n2  │        └───────────────┘
 //!                           └─────────────────────────────────────────────────┘
 //! ```
-//! The machine's own network is not touched, and nothing has a name outside: a namespace lasts as long as the runner's open
-//! file of it and the processes in it. When the runner ends, in whatever way, the kernel kills these processes, even
-//! stopped ones, and so removes everything.
+//! The host's network is not modified, and the namespaces are anonymous: each exists only while the runner holds its
+//! file open or a process runs in it. However the runner exits, the kernel kills these processes, even suspended ones,
+//! which removes the namespaces.
 //!
-//! It calls iproute2 and util-linux, which know the kernel's interfaces.
+//! The module runs the iproute2 and util-linux tools instead of calling the kernel's interfaces directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -28,7 +28,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::{LinkEnd, ProcessAddresses};
 use crate::dice::lock;
 
-/// The address from which the runner calls processes directly, past all proxies.
+/// The address from which the runner connects to processes directly, bypassing the proxies.
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
 /// The addresses of the run's name servers, in the hub.
 pub(in crate::live) const NAME_SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 53), Ipv4Addr::new(10, 88, 0, 54)];
@@ -54,7 +54,7 @@ pub(in crate::live) struct Namespaces {
     undo: Mutex<BTreeSet<(Option<LinkEnd>, String)>>,
 }
 
-/// The last two bytes of a process's own address: its kind, and its number, of which there are at most 255.
+/// Returns the last two octets of a process's IP address: the kind of process and its index, which is at most 255.
 fn own(place: LinkEnd) -> [u8; 2] {
     let nth = |position: usize| u8::try_from(position + 1).unwrap_or(u8::MAX);
     match place {
@@ -86,7 +86,7 @@ fn namespace() -> io::Result<File> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| io::Error::other(format!("unshare: {error}")))?;
-    // once the echo arrives, the holder is in its new namespace
+    // once `cat` echoes a byte, it is running in the new namespace
     let mut echo = [0];
     let (input, output) = (holder.stdin.take(), holder.stdout.take());
     let echoed = input.as_ref().zip(output).map(|(mut input, mut output)| {
@@ -102,7 +102,7 @@ fn namespace() -> io::Result<File> {
     file.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned()))
 }
 
-/// A path for other programs to a namespace, valid while its file is open.
+/// Returns a path through which other processes can open the namespace. The path is valid while the file is open.
 fn path(namespace: &File) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
 }
@@ -128,9 +128,9 @@ fn ip(namespace: &File, lines: &str) -> io::Result<()> {
 }
 
 impl Namespaces {
-    /// An empty network. Fails if this process or this machine cannot have one.
+    /// Creates a network without any processes. Fails if namespaces are unsupported or not permitted.
     pub(super) fn new() -> io::Result<Self> {
-        // try everything that a run needs once, on a network that is thrown away
+        // first test every required operation on a throwaway network
         let probe = Self::hub()?;
         probe.site(LinkEnd::Prover)?;
         let words = probe.command(LinkEnd::Prover, Path::new("true"));
@@ -181,8 +181,8 @@ impl Namespaces {
         })
     }
 
-    /// The kernel kills the process, even a stopped one, when the thread that started it ends. So that thread has to last as long
-    /// as the run.
+    /// Returns the command that runs `executable` in the namespace of `link_end`. The kernel kills the process, even if
+    /// it is suspended, when the thread that started it exits, so that thread must last for the whole run.
     pub(super) fn command(&self, place: LinkEnd, program: &Path) -> Vec<OsString> {
         let namespace = lock(&self.inside).get(&place).map_or_else(|| path(&self.hub), path);
         let entered = format!("--net={namespace}");
@@ -202,15 +202,16 @@ impl Namespaces {
         ip(namespace, command_line).map(|()| true)
     }
 
-    /// Replaces the hardware address of the other's proxy by an unused one: packets leave, and no process receives them. Clients
-    /// have no namespace of their own, so their packets cannot be dropped here.
+    /// Drops packets from `from` to `to` by mapping the proxy of `to` to an unused hardware address. Clients have no
+    /// namespace of their own, so their packets cannot be dropped this way.
     pub(super) fn cut(&self, from: LinkEnd, to: LinkEnd) -> io::Result<bool> {
         let proxy_address = proxy_address(to);
         let command_line = format!("neigh replace {proxy_address} lladdr {BLACK_HOLE} nud permanent dev eth0\n");
         self.run_with_undo(Some(from), &command_line, format!("neigh del {proxy_address} dev eth0\n"))
     }
 
-    /// Drops what others send to a place's proxy, which would still receive that, and a real network has no proxies.
+    /// Drops the packets that other processes send to this process's proxy. Otherwise the proxy would stay reachable
+    /// while its process is disconnected, unlike on a real network.
     fn cut_off(&self, place: LinkEnd) -> io::Result<()> {
         let others: Vec<LinkEnd> = lock(&self.inside).keys().copied().filter(|other| *other != place).collect();
         others.into_iter().try_for_each(|other| self.cut(other, place).map(drop))
@@ -228,7 +229,7 @@ impl Namespaces {
         self.cut_off(place)
     }
 
-    /// Undoes everything, even if a part fails, and returns the first error.
+    /// Undoes every network fault, continuing after failures, and returns the first error.
     pub(super) fn heal(&self) -> io::Result<()> {
         let inside = lock(&self.inside);
         let mut lines: BTreeMap<Option<LinkEnd>, String> = BTreeMap::new();
@@ -258,7 +259,7 @@ mod tests {
     /// How long a test waits to conclude that nothing arrives.
     const SILENCE: Duration = Duration::from_millis(400);
 
-    /// A network with some nodes.
+    /// Creates a network with `count` nodes.
     fn nodes(count: usize) -> Namespaces {
         let network = Namespaces::new().expect("this test needs network namespaces");
         for position in 0..count {
@@ -267,7 +268,8 @@ mod tests {
         network
     }
 
-    /// Runs a function in the namespace of a place, or in the hub for clients. Sockets stay in the namespace that created them.
+    /// Runs a function in the namespace of `link_end`, or in the hub for clients. Sockets stay in the namespace that
+    /// created them.
     fn at<T: Send>(network: &Namespaces, place: LinkEnd, make: impl FnOnce() -> T + Send) -> T {
         let inside = lock(&network.inside).get(&place).map_or(&network.hub, |inside| inside).try_clone().unwrap();
         thread::scope(|scope| {
@@ -321,7 +323,7 @@ mod tests {
         far.write_all(b"c").unwrap();
         assert_silent(&mut far);
         assert_silent(&mut near);
-        // an attempt to connect gets no error either
+        // a new connection attempt times out instead of being refused
         let proxy_address = SocketAddr::from((proxy_address(LinkEnd::Node(0)), PROXY_PORT));
         let refused =
             at(&network, LinkEnd::Node(1), || TcpStream::connect_timeout(&proxy_address, SILENCE).unwrap_err());
@@ -386,7 +388,7 @@ mod tests {
         network.heal().unwrap();
         send(&of_second, proxy_address(first), b"found");
         assert_eq!(next(&to_first), ("found".to_owned(), address(second).into()));
-        // clients have no namespace: the proxies have to hold back what they send
+        // clients have no namespace, so only the proxies can block their traffic
         assert!(!network.cut(LinkEnd::Clients, first).unwrap());
         assert_eq!(network.owner(address(third).into()), third);
         assert_eq!(network.owner(HUB.into()), LinkEnd::Clients);

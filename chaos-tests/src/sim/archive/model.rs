@@ -1,6 +1,7 @@
-//! Invariants 13 and 14. The model keeps every attestation and counts the proofs of each batch, without the ledger's coverage.
+//! Checks that proofs have no gaps (invariant 13) and that pruned history is archived (invariant 14). The model stores
+//! every attestation and counts each batch's proofs independently of the ledger's own coverage tracking.
 //!
-//! It assumes that the number of required provers does not change once a batch is attested.
+//! The model assumes that the number of required provers does not change once a batch is attested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::sim::client::sdk_client;
 
 const AUDIT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Everything that a ledger has recorded, including what it has pruned.
+/// A model of all attestations and proofs that a ledger has recorded, including pruned ones.
 #[derive(Debug)]
 pub struct RecordModel {
     archive: SimArchive,
@@ -45,7 +46,7 @@ impl RecordModel {
     /// Reads the new attestations, and checks invariant 13 on every running replica. Call it before attestations can be pruned.
     ///
     /// # Errors
-    /// The first batch that counts as attested without its proofs.
+    /// Describes the first batch that counts as attested without the required proofs.
     pub fn check_proofs(&mut self) -> Result<(), String> {
         for (id, replica) in self.archive.cluster.replicas() {
             let next = self.attestations.last_key_value().map_or(1, |(number, _)| number + 1);
@@ -68,7 +69,7 @@ impl RecordModel {
     /// Checks invariant 14: the archive serves everything that any running replica has pruned.
     ///
     /// # Errors
-    /// The first batch or attestation that is missing from both.
+    /// Describes the first pruned batch or attestation that is missing from the archive.
     pub async fn check_retention(&mut self) -> Result<(), String> {
         let SimArchive { world, cluster, reader, .. } = &self.archive;
         let (mut first_retained, mut pruned) = (1, BTreeSet::<u64>::new());
@@ -80,7 +81,7 @@ impl RecordModel {
             pruned.extend(applied.filter(|number| !retained.contains_key(*number)));
         }
         if self.archived_batch + 1 < first_retained || !pruned.is_empty() {
-            // makes the reader see new objects
+            // refresh the reader's listing, so that it sees new objects
             reader.contents().await.map_err(|problem| problem.message)?;
         }
         for batch in self.archived_batch + 1..first_retained {
@@ -165,7 +166,8 @@ impl RecordModel {
     }
 }
 
-/// A replica's attestations from this number on. `None` if its disk has failed, which other checks deal with.
+/// Returns a replica's attestations, starting at number `from`. Returns `None` if the replica's disk has failed, which
+/// other checks cover.
 fn retained(state: &LedgerState, mut from: u64) -> Option<BTreeMap<u64, bytes::Bytes>> {
     let mut all = BTreeMap::new();
     loop {

@@ -1,4 +1,4 @@
-//! Faults of provers, their operators and the archive, among those of the cluster.
+//! Injects prover, operator and archive faults, mixed with ordinary cluster faults.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::sim::options::SimulationOptions;
 use crate::sim::provers::Provers;
 use crate::sim::world::TraceEvent;
 
-/// The probability that a seed uses a kind of cluster fault, in thousandths.
+/// The probability, in thousandths, that a seed enables a given kind of cluster fault.
 const KIND_PER_MILLE: u32 = 300;
-/// How many times as frequent as a cluster fault each fault of this module is.
+/// The weight of each prover or archive fault in the random choice, relative to a cluster fault.
 const OWN_SHARE: usize = 3;
 /// The time between two faults, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=3_000;
-/// How long an operator waits for one attempt at a configuration change, and the limit of attempts.
+/// The timeout of one attempt at a configuration change, and the maximum number of attempts.
 const CHANGE_ATTEMPTS: (Duration, usize) = (Duration::from_secs(2), 1_000);
 
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ impl ArchiveNemesis {
         };
         let drawn = SimFault::value_variants().iter().flat_map(|kind| vec![*kind; share(*kind)]).collect();
         let kinds: Vec<SimFault> = if options.kinds.is_empty() { drawn } else { options.kinds.clone() };
-        // each prover, and the archive, has one such fault at a time
+        // each prover and the archive can have only one active fault at a time
         let provers: Vec<(usize, Arc<Mutex<()>>)> = (0..self.provers.count()).map(|it| (it, Arc::default())).collect();
         let (archive, mut faults) = (Arc::new(Mutex::new(())), JoinSet::new());
         // an archive that starts late has to backfill its log
@@ -89,7 +89,7 @@ impl ArchiveNemesis {
         faults.join_all().await;
     }
 
-    /// Repeats a change until the ledger has it.
+    /// Retries a configuration change until the ledger has applied it.
     pub(super) async fn configure(&self, change: ConfigurationChange) {
         let SimArchive { world, cluster, .. } = &self.archive;
         for _ in 0..CHANGE_ATTEMPTS.1 {
@@ -117,7 +117,7 @@ impl ArchiveNemesis {
         }
     }
 
-    /// A brief time, or one beyond the retention period.
+    /// Returns a random outage duration, which is either short or longer than the retention period.
     fn outage(&self) -> Duration {
         let millis = if self.dice.chance(250) { KEEP_HISTORY_MS_MIN..=2 * KEEP_HISTORY_MS_MIN } else { 1..=3_000 };
         Duration::from_millis(self.dice.between(millis))
@@ -148,7 +148,7 @@ impl ArchiveNemesis {
         let (old, is_stolen) = (before.options.key.party(), dice.chance(500));
         let add = ConfigurationChange::AddProvers(vec![key.party()]);
         let remove = ConfigurationChange::RemoveProvers(vec![old]);
-        // the ledger refuses to have fewer keys than it requires, except for none
+        // the ledger refuses to have fewer prover keys than it requires, unless it has no prover keys at all
         let adds_first = !is_stolen || self.required > 1;
         if adds_first {
             self.configure(add.clone()).await;

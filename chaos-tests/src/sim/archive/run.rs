@@ -28,12 +28,12 @@ use crate::sim::run::{PRUNING_VALIDITY, RECOVERY_TIMEOUT, RunArtifacts, SeedRepo
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
-/// The default number of steps lasts almost five retention periods.
+/// The simulated duration of one step. With the default number of steps, a run lasts almost five retention periods.
 const STEP: Duration = Duration::from_millis(1_500);
 const TICK: Duration = Duration::from_millis(1);
 /// The pause between two calls of the client.
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(900);
-/// The time between two checks of invariant 13, and their number for each check of invariant 14.
+/// The interval between proof checks (invariant 13), and the number of proof checks per retention check (invariant 14).
 const CHECKS: (Duration, usize) = (Duration::from_millis(50), 10);
 /// How long provers and pruning may take to catch up after the faults. Both the provers and the backup process back off.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(360);
@@ -77,7 +77,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let mut model = RecordModel::new(archive);
     tokio::select! {
         biased;
-        // the run ends at the first violation of the two invariants
+        // the run stops at the first violation of invariant 13 or 14
         (property, what) = first_violation(&mut model) => world.violation(property, what),
         () = archive.host_during(work.boxed_local()) => {}
     }
@@ -101,14 +101,15 @@ fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> Clus
         provers: (0..=u8::from(world.chance(700))).map(prover).collect(),
         ..draw_cluster(world, options)
     };
-    // most of a long run's messages would be heartbeats
+    // send heartbeats less often, because they would otherwise make up most of a long run's messages
     cluster.heartbeat *= 2;
-    // only a flush deletes attestations
+    // flush more often, because only a flush deletes attestations
     cluster.flush_size.rows /= 10;
     cluster
 }
 
-/// Makes pruning wait for the archive, and starts the provers. A spare prover may have only its peer to recover from.
+/// Makes pruning wait for the archive, and starts the provers. A prover beyond the required number may have no archive
+/// access, and must then recover from its peer.
 async fn set_up(archive: SimArchive) -> ArchiveNemesis {
     let (provers, dice) = (Provers::new(&archive.world, &archive.network, &archive.cluster), archive.world.branch());
     let required = 1 + u16::from(provers.count() > 1 && dice.chance(500));

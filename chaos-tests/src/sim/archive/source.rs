@@ -38,7 +38,8 @@ impl SimBackupNode {
         Self { name: format!("node {id}"), api, client: client.connect().expect("it has one node") }
     }
 
-    /// Fails at once if the node is not running, while the client would retry.
+    /// Fetches the cluster information. Unlike the client, which would retry, this fails immediately if the node is not
+    /// running.
     async fn cluster_info(&self) -> Result<wire::ClusterInfo, Problem> {
         in_time(self.api.get_cluster(wire::GetClusterRequest {})).await
     }

@@ -19,7 +19,8 @@ use crate::dice::{Dice, lock};
 const LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(25);
 /// The share of writes that fail under [`StoreCondition::LosingResponses`], in thousandths.
 const LOST_PER_MILLE: u32 = 400;
-/// A backfill from snapshots begins by listing this folder. Refusing that keeps RocksDB and its thread out of the simulation.
+/// The directory that a backfill from snapshots lists first. The store refuses to list it, which keeps RocksDB and its
+/// thread out of the simulation.
 const SEARCHED_SNAPSHOTS: &str = "searched";
 
 /// How the storage treats requests.
@@ -51,7 +52,7 @@ impl SimStore {
         *lock(&self.condition) = condition;
     }
 
-    /// Carries a request to the objects, or a response back.
+    /// Simulates one network hop to or from the storage: adds latency, and fails during an outage.
     async fn transmit(self) -> Result<Arc<InMemory>> {
         sleep(self.dice.pause(&LATENCY)).await;
         match *lock(&self.condition) {

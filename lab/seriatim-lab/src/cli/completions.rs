@@ -1,4 +1,5 @@
-//! `seriatim completions` with the laboratory installed: the whole command line.
+//! `seriatim completions` when the test harness is installed: generates shell completions that include the harness's
+//! commands.
 
 use std::process::ExitCode;
 
@@ -7,7 +8,7 @@ use seriatim::cli::completions::CompletionsArguments;
 
 use super::LabCli;
 
-/// The product's command line, with the laboratory's commands and all their options.
+/// Returns the product's command tree, extended with the test harness's commands and their options.
 fn full_command() -> Command {
     let product = seriatim::cli::command_tree();
     let of_laboratory = LabCli::command();

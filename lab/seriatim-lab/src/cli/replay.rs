@@ -18,7 +18,7 @@ use seriatim::cli::demo::single_clients;
 use seriatim::cli::endpoints::TlsArgs;
 use seriatim::cli::{fresh_run, output, progress, typed, view};
 
-/// Validity of the replayed transactions: longer than any replay.
+/// The validity period of the replayed transactions, chosen to outlast any replay.
 const VALIDITY: Duration = Duration::from_secs(4 * 3_600);
 
 /// Submit the transaction graph of a Bitcoin block to the ledger

@@ -1,4 +1,5 @@
-//! What operators do to a cluster in months, done in one run with the commands that they use.
+//! The maintenance operations of an endurance run. Months of routine maintenance are compressed into one run, using the
+//! same commands as operators.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::EndurancePlan;
 
-/// How long a process that is catching up may make no progress.
+/// How long to wait for progress from a process that is catching up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -26,7 +27,8 @@ pub(crate) enum Maintenance {
     ProverRestart,
 }
 
-/// When each is due, in percent of the run. Pruning takes effect a fifth of the run later.
+/// The start time of each maintenance operation, as a percentage of the run's duration. Pruning takes effect a fifth of
+/// the run later.
 const SCHEDULE: [(u32, Maintenance); 5] = [
     (10, Maintenance::NodeRestart),
     (20, Maintenance::NodeReplacement),
@@ -35,14 +37,14 @@ const SCHEDULE: [(u32, Maintenance); 5] = [
     (85, Maintenance::ProverRestart),
 ];
 
-/// An operation, until the cluster was whole again.
+/// The timing of one maintenance operation, from its start until the cluster had fully recovered.
 #[derive(Debug, Serialize)]
 pub(super) struct MaintenanceTime {
     pub(super) what: Maintenance,
     /// Seconds since the measurement began.
     pub(super) at: f64,
     pub(super) seconds: f64,
-    /// The size of the ledger or backup that it made; otherwise 0.
+    /// The size of the ledger replica or backup that the operation created; 0 for other operations.
     pub(super) bytes: u64,
 }
 
@@ -97,7 +99,8 @@ impl Maintenance {
                 cluster.kill(follower).await;
                 cluster.restart(follower)?;
                 processes.send_replace(cluster.watched());
-                // first for what it missed when it died, then for what it missed while it started
+                // Wait twice: for the entries that the node missed while it was down, then for those committed while it
+                // started.
                 await_applied(cluster).await?;
                 await_applied(cluster).await?;
             }
@@ -111,7 +114,7 @@ impl Maintenance {
                 return Ok(ledger_bytes(cluster, follower));
             }
             Self::Backup => {
-                // a backup refuses a node that is still catching up
+                // a backup cannot be taken from a node that is still catching up
                 await_applied(cluster).await?;
                 let repository = cluster.directory().join("backups");
                 command(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
@@ -140,14 +143,14 @@ async fn command(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has the leader make a snapshot, so that a new node has little of the log to apply after it.
+/// Makes the leader take a snapshot, so that a new node has few log entries to apply after installing it.
 async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
     let Some(leader) = cluster.leader().await else { return Ok(()) };
     let status = async || cluster.status().await.swap_remove(leader).status;
     let goal = status().await.map_or(0, |status| status.applied_index);
     await_goal("the leader's snapshot", goal, async || {
         let reached = status().await?.snapshot_index;
-        // asked again, because a request has no effect while an older snapshot is being made
+        // repeat the request, because it has no effect while an older snapshot is being taken
         if reached < goal {
             command(&["admin", "snapshot"], &cluster.endpoints()[leader]).await.ok()?;
             sleep(Duration::from_secs(1)).await;
@@ -157,7 +160,7 @@ async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
     .await
 }
 
-/// Waits until a growing number has reached its goal.
+/// Polls `read` until its value reaches `goal`. Fails if the value does not increase for `STALL_TIMEOUT`.
 async fn await_goal(what: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
     let (mut reached, mut progressed) = (None, Instant::now());
     while reached < Some(goal) {
@@ -175,7 +178,7 @@ async fn await_goal(what: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) 
     Ok(())
 }
 
-/// Waits until every node has applied what any has now.
+/// Waits until every node reaches the highest log index that any node has applied so far.
 async fn await_applied(cluster: &LocalCluster) -> anyhow::Result<()> {
     let indexes = async || cluster.status().await.into_iter().map(|view| Some(view.status?.applied_index));
     let goal = indexes().await.flatten().max().context("no node responds")?;
@@ -192,7 +195,7 @@ pub(super) async fn proved(client: &Client) -> anyhow::Result<u64> {
     Ok(head.size.get())
 }
 
-/// Checks that every batch is proved and all nodes have one head. Returns the number of transactions.
+/// Checks that every batch is proved and that all nodes report the same head. Returns the number of transactions.
 pub(super) async fn check_end(cluster: &LocalCluster) -> anyhow::Result<u64> {
     let transactions = proved(&cluster.client()?).await?;
     await_applied(cluster).await?;

@@ -1,4 +1,4 @@
-//! Subscribers and reads of old history, which run beside the load of an endurance run.
+//! Subscribers and historical reads that run concurrently with the load of an endurance run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,12 +14,12 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// Reads continue on schedule while fewer than this many are waiting for a response.
+/// The maximum number of historical reads in flight. Below this limit, reads start on schedule.
 const READS_IN_FLIGHT_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReaderPlan {
-    /// Zero omits the readers.
+    /// How long the load runs with readers. Zero skips this phase.
     pub(crate) duration: Duration,
     pub(crate) subscribers: usize,
     pub(crate) reads_per_second: u32,
@@ -35,7 +35,7 @@ pub(super) struct ReaderReport {
     pub(super) latency_ms: Vec<Latency>,
 }
 
-/// Running readers. A task ends only if it fails.
+/// The running subscriber and reader tasks. A task exits only if it fails.
 pub(super) struct Readers {
     tasks: JoinSet<anyhow::Result<()>>,
     subscribers: usize,

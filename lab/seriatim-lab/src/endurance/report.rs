@@ -1,4 +1,4 @@
-//! The figures of an endurance run, its bars, and its page.
+//! The report of an endurance run: its measurements, their comparison with the targets, and the HTML page.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ const TIME: &str = "minutes under load";
 pub(crate) struct EnduranceReport {
     pub(super) filled_bytes: u64,
     pub(super) filled_settlements: u64,
-    /// Settlements a second in a closed loop, on the filled ledger.
+    /// Peak throughput on the filled ledger, in settlements per second, measured in a closed loop.
     pub(super) peak: Option<f64>,
     pub(super) rate: u32,
     pub(super) seconds: u64,
     pub(super) settlements: u64,
-    /// Settlements that could not begin within a second of their time.
+    /// The number of settlements that could not start within a second of their scheduled time.
     pub(super) pushed_back: u64,
     pub(super) proved_transactions: u64,
     pub(super) longest_pause_seconds: f64,
@@ -30,9 +30,9 @@ pub(crate) struct EnduranceReport {
     pub(super) bars: Vec<EnduranceBar>,
     pub(crate) problems: Vec<String>,
     pub(super) period_seconds: u64,
-    /// One for each period.
+    /// The settlement latency in each period of `period_seconds`.
     pub(super) latency_ms: Vec<Latency>,
-    /// The same rate on an empty ledger without operations.
+    /// The baseline settlement latency, measured at the same rate on an empty ledger without maintenance.
     pub(super) control_latency_ms: Option<Latency>,
     pub(super) readers: Option<ReaderReport>,
     pub(super) p99_ms_by_second: Vec<f64>,
@@ -50,7 +50,7 @@ pub(super) struct ResourceSample {
 #[derive(Debug, Serialize)]
 pub(super) struct EnduranceBar {
     what: &'static str,
-    /// `None` if the run did not get that far.
+    /// The measured value, or `None` if the run did not measure it.
     measured: Option<f64>,
     met: bool,
 }
@@ -59,7 +59,7 @@ fn megabytes(bytes: u64) -> f64 {
     number(bytes) / 1e6
 }
 
-/// The most memory in the last third of a run, as a multiple of the most in the first third.
+/// Returns the peak memory use in the last third of a run, divided by the peak in the first third.
 fn growth(samples: &[ResourceSample]) -> Option<f64> {
     let most = |part: &[ResourceSample]| part.iter().map(|sample| sample.memory_bytes).max().map(number);
     let third = samples.len() / 3;
@@ -67,7 +67,8 @@ fn growth(samples: &[ResourceSample]) -> Option<f64> {
 }
 
 impl EnduranceReport {
-    /// The worst p99 of the periods that overlap a replacement or a backup, or of the other periods.
+    /// Returns the highest p99 latency among the periods that overlap a node replacement or backup if `during_transfer`
+    /// is set, and among the remaining periods otherwise.
     fn worst_p99(&self, during_transfer: bool) -> Option<f64> {
         let has_transfer = |period: u64| {
             let [from, until] = [period, period + 1].map(|period| number(period * self.period_seconds));
@@ -79,7 +80,7 @@ impl EnduranceReport {
         periods.map(|(_, latency)| latency.p99).reduce(f64::max)
     }
 
-    /// Compares the figures with the bars.
+    /// Compares the measurements with the performance targets, and stores the results in `bars`.
     pub(super) fn compare_with_bars(&mut self) {
         let operation = |what| self.operations.iter().find(|done| done.what == what);
         let against_control = |during_transfer| Some(self.worst_p99(during_transfer)? / self.control_latency_ms?.p99);
@@ -130,7 +131,7 @@ impl EnduranceReport {
         }
     }
 
-    /// The report as names with their values.
+    /// Returns the report as pairs of a label and a formatted value.
     pub(crate) fn facts(&self) -> Vec<(&'static str, String)> {
         let Self { filled_settlements, rate, seconds, settlements, pushed_back, .. } = self;
         let (filled, a_year) = (megabytes(self.filled_bytes), number(*filled_settlements) / SECONDS_A_YEAR * 60.0);

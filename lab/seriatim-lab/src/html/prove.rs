@@ -1,4 +1,4 @@
-//! The page about the costs of proving.
+//! The HTML report of the proving benchmark.
 
 use crate::prove::{MemoryFit, ProveReport, ProveRow, ProvingMode};
 use bench::html::{Chart, ChartLine, Page};
@@ -11,7 +11,7 @@ const MODES: [ProvingMode; 5] = [
     ProvingMode::Checker,
 ];
 
-/// Renders the report of a run.
+/// Renders the proving benchmark's report as HTML.
 #[must_use]
 pub fn prove_page(report: &ProveReport) -> String {
     let mut page = Page::new(report.workload, &format!("{}; single-thread CPU time", report.solver));
@@ -64,7 +64,7 @@ pub fn prove_page(report: &ProveReport) -> String {
     page.finish(report.workload)
 }
 
-/// Describes the growth of memory, for pages and terminals.
+/// Describes how memory use grows with the number of transactions, for HTML and terminal output.
 #[must_use]
 pub fn memory_growth(fit: &MemoryFit) -> String {
     format!(
@@ -73,7 +73,7 @@ pub fn memory_growth(fit: &MemoryFit) -> String {
     )
 }
 
-/// Column names of the table, for pages and terminals.
+/// The column names of the measurements table, for HTML and terminal output.
 pub const COLUMNS: [&str; 10] = [
     "workload",
     "contention",
@@ -87,7 +87,7 @@ pub const COLUMNS: [&str; 10] = [
     "without solver",
 ];
 
-/// The cells of a row of that table.
+/// Formats one measurement as table cells, in the order of `COLUMNS`.
 #[must_use]
 pub fn cells(row: &ProveRow) -> [String; 10] {
     let lookups = row.pattern_hits + row.pattern_misses;

@@ -1,4 +1,4 @@
-//! The page of a sweep.
+//! The HTML report of the scaling benchmark.
 
 use crate::scale::{Point, ScaleReport, Sweep};
 use bench::html::{Chart, ChartLine, Page};
@@ -7,7 +7,7 @@ use bench::report::{Report, number};
 
 const OFFERED: &str = "settlements offered per second";
 
-/// Renders a sweep.
+/// Renders the scaling benchmark's report as HTML.
 #[must_use]
 pub fn scale_page(scale: &ScaleReport) -> String {
     let capacity = format!(
@@ -23,11 +23,11 @@ pub fn scale_page(scale: &ScaleReport) -> String {
     page.finish(&scale.workload)
 }
 
-/// Column names of a sweep's table, for pages and terminals.
+/// The column names of the table of runs, for HTML and terminal output.
 pub const COLUMNS: [&str; 9] =
     ["run", "nodes", "validators", "offered/s", "settlements/s", "pushed back", "p50 ms", "p99 ms", "node CPU µs/tx"];
 
-/// The cells of a run's row in that table.
+/// Formats one run as table cells, in the order of `COLUMNS`.
 #[must_use]
 pub fn cells(Point { sweep, report }: &Point) -> [String; 9] {
     let run = match sweep {

@@ -1,14 +1,14 @@
-//! The page about the contention strategies.
+//! The HTML report of the contention strategy benchmark.
 
 use crate::strategies::load::ScenarioResult;
 use crate::strategies::report::{Curve, ExpectedRelation, FigureRow, StrategiesReport, caption};
 use bench::html::{Chart, ChartLine, Page};
 use bench::report::number;
 
-/// Column names of the table of figures, for pages and terminals.
+/// The column names of the table of figures, for HTML and terminal output.
 pub const STRATEGY_COLUMNS: [&str; 6] = ["strategy", "figure", "model", "measured", "ratio", "holds"];
 
-/// Renders the report of a run.
+/// Renders the strategy benchmark's report as HTML.
 #[must_use]
 pub fn strategies_page(report: &StrategiesReport) -> String {
     let settings: Vec<String> = report.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
@@ -26,7 +26,7 @@ pub fn strategies_page(report: &StrategiesReport) -> String {
     page.finish(&title)
 }
 
-/// The rows of the table. Only the first row of each strategy names it.
+/// Returns the rows of the table of figures. A strategy's name appears only in its first row.
 fn figures(report: &StrategiesReport) -> Vec<Vec<String>> {
     let mut last = "";
     let mut rows = Vec::with_capacity(report.rows.len());
@@ -60,7 +60,7 @@ fn state_verdict(report: &StrategiesReport) -> &'static str {
     }
 }
 
-/// The cells of a figure's row in that table.
+/// Formats one figure as table cells, in the order of `STRATEGY_COLUMNS`.
 #[must_use]
 pub fn row_cells(row: &FigureRow) -> [String; 6] {
     let value = |value: f64| format!("{} {}", short(value), row.unit).trim_end().to_owned();
@@ -144,7 +144,7 @@ fn charts(report: &StrategiesReport) -> Vec<Chart> {
 /// Strategies that hold many positions.
 const POOLING_STRATEGIES: [&str; 3] = ["bookkeeping", "shards", "p99"];
 
-/// The run of this kind of strategy with the most live positions, which the chart shows.
+/// Returns the run with the most unspent positions among the runs of the strategy `kind`, for the chart.
 fn most_positions<'a>(report: &'a StrategiesReport, kind: &str) -> Option<&'a ScenarioResult> {
     let most = |run: &ScenarioResult| run.live_positions.iter().map(|(_, live)| *live).max();
     let runs = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));

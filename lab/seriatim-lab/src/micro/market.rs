@@ -1,4 +1,4 @@
-//! The input of the measurements: settlements as clients create them, and a state in which they can commit.
+//! Fixtures for the microbenchmarks: signed settlement transactions, and a ledger state in which they can commit.
 
 use std::collections::HashMap;
 
@@ -22,17 +22,17 @@ pub(crate) const NOW: LogTime = LogTime::from_unix_millis(1_000_000);
 /// Expiry of transactions and allocations; after [`NOW`].
 const LATER: LogTime = LogTime::from_unix_millis(2_000_000);
 
-/// The identity of the ledger for these transactions.
+/// Returns the identity of the ledger that the microbenchmarks use.
 pub(crate) fn identity() -> LedgerIdentity {
     LedgerIdentity { cluster: ClusterId::of_name("micro"), group: 0 }
 }
 
-/// The validator that certifies everything.
+/// Returns the key of the validator that certifies every bundle in the microbenchmarks.
 pub(crate) fn validator() -> SigningKey {
     SigningKey::from_seed([7; 32])
 }
 
-/// The builder's context for a transaction with this nonce.
+/// Returns the [`TransactionBuilder`] context for a transaction with the given nonce.
 pub(crate) fn context(nonce: u64) -> Context {
     Context { identity: identity(), limits: Limits::V1, valid_until: LATER, nonce }
 }
@@ -43,13 +43,13 @@ pub(crate) fn signed(builder: &TransactionBuilder, key: &Key) -> SignedTransacti
     prepared.sign(key).and_then(client::Prepared::finish).expect("the key is the one that has to sign")
 }
 
-/// A bundle of these transactions, with a certificate that all of them passed.
+/// Bundles the transactions, with a validator certificate stating that all of them passed validation.
 pub(crate) fn certified(transactions: &[SignedTransaction], stamp: Sequence, epoch: u64) -> CertifiedBundle {
     let bytes: Vec<&[u8]> = transactions.iter().map(|transaction| transaction.bytes().as_ref()).collect();
     certified_bytes(&bytes, stamp, epoch)
 }
 
-/// Like [`certified`], from encoded transactions.
+/// Bundles encoded transactions and certifies all of them as valid, like [`certified_bundle`].
 pub(crate) fn certified_bytes<B: AsRef<[u8]>>(transactions: &[B], stamp: Sequence, epoch: u64) -> CertifiedBundle {
     let mut builder = BundleBuilder::new();
     for transaction in transactions {
@@ -66,7 +66,7 @@ pub(crate) fn certified_bytes<B: AsRef<[u8]>>(transactions: &[B], stamp: Sequenc
 pub(crate) struct MicroMarket {
     /// The settling transactions, one for each pair of parties.
     pub(crate) settlements: Vec<SignedTransaction>,
-    /// The outputs that exist before them.
+    /// The unspent outputs before the settlements are applied.
     pub(crate) state: MemoryView,
 }
 
@@ -102,24 +102,24 @@ impl MicroMarket {
         self.settlements.push(signed(&settlement, &keys[1]));
     }
 
-    /// The settling transactions in the form in which a node receives them.
+    /// Returns the settlement transactions, decoded as a node would decode them.
     pub(crate) fn received(&self) -> Vec<ReceivedTransaction> {
         self.settlements.iter().map(received).collect()
     }
 }
 
-/// A transaction in the form in which a node receives it.
+/// Decodes a signed transaction as a node would on receiving it.
 pub(crate) fn received(transaction: &SignedTransaction) -> ReceivedTransaction {
     ReceivedTransaction::decode(transaction.bytes()).expect("a signed transaction decodes")
 }
 
-/// Admits a bundle under a validator set with only [`validator`].
+/// Admits a bundle under a validator set that contains only [`validator_key`].
 pub(crate) fn admitted(certified: &CertifiedBundle) -> AdmittedBundle<'_> {
     let validators = ValidatorSet { epoch: 1, required: 1, keys: [validator().party()].into() };
     AdmittedBundle::admit(certified, &validators, &Limits::V1).expect("the validator vouches for it")
 }
 
-/// Live outputs in memory.
+/// An in-memory view of the ledger that contains only unspent outputs.
 #[derive(Default)]
 pub(crate) struct MemoryView {
     live: HashMap<OutputId, Place>,

@@ -1,4 +1,4 @@
-//! Measures the costs of proving, without a cluster: the same evidence in different modes.
+//! Measures the cost of proving without a cluster, by checking the same evidence in each proving mode.
 
 mod block;
 mod recorded;
@@ -19,37 +19,38 @@ pub use block::block_graph;
 
 /// Transactions per batch.
 const BATCH: usize = 1_000;
-/// Number of issues that a replay processes right before the measured chunks.
+/// The number of issuance transactions that warm up a replay immediately before the measured chunks.
 const LEAD: usize = 20;
-/// Number of outputs per issue.
+/// The number of outputs that each issuance transaction creates.
 const ISSUED: usize = 50;
-/// Each measurement is repeated until it has taken this long, or this often.
+/// Each measurement is repeated until it has taken this much CPU time, or has run `REPETITIONS_MAX` times.
 const TIME_MIN: Duration = Duration::from_millis(60);
 const REPETITIONS_MAX: u32 = 5_000;
-/// Number of chunks for a fresh solver each, and for one solver without a cache: more would take minutes and give the same
-/// result.
+/// The number of chunks measured with a fresh solver per chunk. As with `ONE_SOLVER_CHUNKS`, more chunks would take
+/// minutes and give the same result.
 const FRESH_CHUNKS: usize = 5;
 const ONE_SOLVER_CHUNKS: usize = 5;
 
-/// The measurements to make.
+/// Selects the inputs and modes of the proving benchmark.
 #[derive(Debug, Clone)]
 pub struct ProveOptions {
-    /// The kinds of generated evidence.
+    /// The generated workloads to measure.
     pub cases: Vec<Case>,
     /// A Bitcoin block in consensus serialization.
     pub block: Option<Vec<u8>>,
-    /// A ledger's batches from the first one on, each encoded as nodes send it; empty for none.
+    /// A ledger's recorded batches, starting with the first, in the encoding that nodes send. If empty, this
+    /// measurement is skipped.
     pub recorded: Vec<Vec<u8>>,
     /// Whether to measure only the linear checker.
     pub checker_only: bool,
 }
 
-/// One kind of generated evidence.
+/// The parameters of one generated workload in the proving benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Case {
     /// The kind of transactions.
     pub workload: ProveWorkload,
-    /// Percentage of transactions that lose a race.
+    /// The percentage of transactions that are rejected because their input is already spent.
     pub contention_percent: usize,
     /// Length of the chains of dependent transactions; 1 for none.
     pub depth: usize,
@@ -57,7 +58,7 @@ pub struct Case {
     pub size: usize,
 }
 
-/// Makes the measurements. `progress` gets the number of finished cases and their total.
+/// Runs the proving benchmark. Calls `progress` with the number of finished cases and the total number of cases.
 ///
 /// # Errors
 /// If the block is not valid, or cannot be applied.
@@ -111,15 +112,16 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
 /// The chunks to measure, with a replay of everything before them.
 struct MeasuredChunks {
     before: Replay,
-    /// Chunks between that replay and the first one to measure. A replay that was just cloned has no spare capacity: its
-    /// reallocation would be measured too, which is rare for a replay that follows a ledger.
+    /// Chunks that are replayed after `replay_before` and before the measurement. A freshly cloned replay has no spare
+    /// capacity, so without them the measurement would include a reallocation, which is rare in a long-running replay.
     lead: Vec<Chunk>,
     chunks: Vec<Chunk>,
     transactions: usize,
 }
 
 impl MeasuredChunks {
-    /// A replay right before the first chunk to measure, in the state of one that follows the ledger.
+    /// Returns a replay positioned immediately before the first measured chunk, warmed up to resemble a long-running
+    /// replay.
     fn replay(&self) -> Replay {
         let mut replay = self.before.clone();
         let totals = replayed(&self.lead, &mut replay);
@@ -134,7 +136,7 @@ struct RowLabels<'a> {
     depth: usize,
 }
 
-/// Processor time of this thread, which other work on the machine does not affect.
+/// The CPU time of the current thread, which is unaffected by other work on the machine.
 #[derive(Clone, Copy)]
 struct ThreadCpuTime(Duration);
 
@@ -170,7 +172,7 @@ fn without_solver_percent(solved: usize, transactions: usize) -> f64 {
 fn evidence(case: &Case) -> MeasuredChunks {
     let mut generator = WorkloadGenerator::new();
     let mut replay = Replay::genesis(generator::cluster(), 0, 42);
-    // enough positions for every transaction, and as many again to choose from
+    // issue twice as many positions as the transactions need, so that inputs can be chosen at random
     let issues = (case.size * 8).div_ceil(ISSUED * BATCH).max(1);
     for _ in 0..issues {
         let issued = generator.batch(BATCH, &mut WorkloadGenerator::issue);
@@ -190,7 +192,7 @@ fn evidence(case: &Case) -> MeasuredChunks {
     MeasuredChunks { before, lead, chunks, transactions: case.size }
 }
 
-/// The chunks of a batch, after the replay has accepted them.
+/// Splits a batch into chunks, applies them to the replay, and returns them.
 fn accepted(testimony: &Testimony, replay: &mut Replay) -> Vec<Chunk> {
     let chunks = collect::chunks(testimony, replay);
     for chunk in &chunks {
@@ -244,7 +246,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
         let mut replay = evidence.replay();
         let (mut totals, mut time) = (SolverTotals::default(), Duration::ZERO);
         for chunk in chunks {
-            // a prover that follows a ledger has just read the chunk: copy it, so that it is in the processor's cache
+            // A real prover has just read the chunk. Clone it, so that it is in the CPU cache here too.
             let chunk = chunk.clone();
             let (of_chunk, took) = timed(|| replayed(std::slice::from_ref(&chunk), &mut replay));
             (totals, time) = (totals.and(of_chunk), time + took);

@@ -1,4 +1,4 @@
-//! Measurements of steps that need no disk.
+//! Microbenchmarks of the transaction processing steps that do no disk I/O.
 
 use std::hint::black_box;
 
@@ -15,11 +15,11 @@ use ledger::{Hash, Limits, OutputId, Sequence};
 
 use crate::micro::market::{MicroMarket, NOW, admitted, certified, identity};
 
-/// Numbers of transactions that are verified together.
+/// The batch sizes, in transactions, at which verification is measured.
 const BATCHES: [usize; 3] = [1, 64, 1_024];
 /// Number of settlements in the applied bundle.
 const APPLIED: usize = 200;
-/// Size of the Merkle log before the measured appends: that of a ledger in use.
+/// The number of leaves in the Merkle log before the measured appends, chosen to resemble a ledger in use.
 const LEAVES: u64 = 1 << 20;
 
 pub(crate) fn measure(criterion: &mut Criterion) {

@@ -1,4 +1,4 @@
-//! Measures the write of a replica's changes into its store.
+//! Measures how long a replica takes to flush its changes to RocksDB.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -77,7 +77,7 @@ impl StoredReplica {
         }
     }
 
-    /// A batch as evidence for provers.
+    /// Returns the given batch as prover evidence.
     pub(crate) fn testimony(&self, batch: u64) -> anyhow::Result<Testimony> {
         let record = self.state.batch(batch)?.context("there is no such batch")?;
         Ok(Testimony::of_record(&record)?)

@@ -1,4 +1,4 @@
-//! The bursts of both modes: a thousand settlements at once.
+//! Burst scenarios, in which 1,000 settlements start at once. Both the calibrated and the native benchmark use them.
 
 use client::strategy::{CostModel, PlanBounds, SplitPlan, StrategyConfig};
 
@@ -14,12 +14,13 @@ pub(super) const COUNT: usize = 1_000;
 /// Maximum number of positions that one transaction of a plan creates.
 const FAN_OUT_MAX: usize = 1_000;
 
-/// A burst of sales of one unit.
+/// Returns a burst scenario in which each settlement sells one unit.
 pub(super) fn of(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
     Scenario::new(name, strategy, ArrivalPattern::Burst { count: COUNT }).with_proposals(50)
 }
 
-/// The same burst, but the last request needs everything that the others leave, while they are in progress.
+/// Returns a burst scenario whose last request sells the entire remaining balance while the one-unit requests are still
+/// in flight.
 pub(super) fn with_large_last(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
     let ones = u64::try_from(COUNT - 1).unwrap_or(u64::MAX);
     let of_all = u64::try_from(Participants::holding()).unwrap_or(u64::MAX);
@@ -37,10 +38,11 @@ pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 
     ]
 }
 
-/// Name of the planner's figure. It does not depend on the plan, so that reports stay comparable.
+/// The report label of the burst that uses the planner's split plan. The label is the same for every plan, so that
+/// reports stay comparable.
 pub(super) const PLANNED: &str = "1,000, the planner's plan";
 
-/// The planner's plan for a burst; adds a description to the report.
+/// Computes the fastest split plan for a burst, and adds a description of the plan to the report.
 pub(super) fn plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
     let bounds = PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: model.settlements_max };
     let plan = SplitPlan::fastest(COUNT, model, &bounds);

@@ -12,26 +12,27 @@ use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario, burst, participants};
 use bench::report::{count, number, whole};
 
-/// Number of hot parties for the per-position rows: enough that the ledger is the limit, not the positions.
+/// The number of hot parties in the per-position scenarios. It is high enough that the ledger, not the positions,
+/// limits throughput.
 const POSITIONS: usize = 256;
-/// Numbers of shards for the curve that shows the knee.
+/// The shard counts to measure, chosen to show where throughput stops increasing.
 const KNEE: [usize; 7] = [1, 10, 50, 100, 128, 188, 256];
 /// Batch sizes for the curve of sequential batches.
 const BATCHES: [usize; 6] = [1, 2, 5, 10, 25, 50];
 const SECOND: Duration = Duration::from_secs(1);
-/// Cost of a netting transaction in the model's units: that of the most expensive transaction.
+/// The cost of a netting transaction in the cost model's units, taken to equal the most expensive transaction.
 const NETTING_UNITS: f64 = 3.0;
 /// How long requests are gathered before a burst is planned.
 const GATHER: Duration = Duration::from_millis(2);
 
-/// A part of the table that can run alone.
+/// A section of the calibrated benchmark that can be run separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CalibratedPart {
     /// All requests spend the same position at once.
     Naive,
     /// One settlement after another.
     Serial,
-    /// Bursts that are known in advance.
+    /// Bursts whose size is known in advance, settled according to a split plan.
     Split,
     /// One batch after another.
     Batching,
@@ -83,9 +84,6 @@ impl CalibratedPart {
 }
 
 /// Runs one part and adds its rows to the report.
-///
-/// # Errors
-/// If a scenario cannot be set up.
 pub async fn run_part(
     testbed: &Testbed,
     part: CalibratedPart,
@@ -106,10 +104,7 @@ pub async fn run_part(
     }
 }
 
-/// Measures the command lane on a cluster whose model has this many processors.
-///
-/// # Errors
-/// If the scenario cannot be set up.
+/// Measures the command strategy on a cluster whose cost model has the given number of CPUs.
 pub async fn run_command(
     testbed: &Testbed,
     processors: usize,
@@ -119,7 +114,7 @@ pub async fn run_command(
     table.command(&format!("command lane, {processors} CPU{}", if processors == 1 { "" } else { "s" })).await
 }
 
-/// The model to compare with, without slowdown: the report's times are already divided by it.
+/// Returns the cost model without the slowdown factor, because the report's times are already divided by that factor.
 fn unslowed(testbed: &Testbed) -> CostModel {
     CostModel::SLOW_LEDGER.with_processors(testbed.model.processors)
 }
@@ -253,7 +248,7 @@ impl CalibratedTable<'_> {
 
     async fn per_position(&mut self) -> PartResult {
         let label = "per position";
-        // each position needs one batch in progress and another one that gathers
+        // each position needs one batch in flight and another that is collecting requests
         for (batch, in_flight) in [(1, 400), (50, 3 * 50 * POSITIONS)] {
             let strategy = StrategyConfig::PerPosition { batch, linger: linger(batch) };
             let over_many = Scenario::new(
@@ -285,7 +280,7 @@ impl CalibratedTable<'_> {
         let netting = measured.upkeep_per_second;
         let share = netting * self.costs.work_fixed * NETTING_UNITS;
         let live = measured.live_positions.iter().map(|(_, live)| *live).max().unwrap_or_default();
-        // two assets, each netted from 100 positions on, plus those created during one netting transaction
+        // each of the two assets is netted at 100 positions; add the positions created during one netting transaction
         let bound = 2.0 * (100.0 + 500.0 * (self.costs.latency(0) + self.costs.latency(1)));
         self.row(FigureRow::new(
             label,
@@ -380,9 +375,10 @@ impl CalibratedTable<'_> {
         Ok(())
     }
 
-    /// Large requests on a pool of shards: several that each need more than half of the rest, one that needs everything, and one
-    /// that needs everything after many small ones. A request that leaves enough for the next one must not delay it, so several
-    /// large ones take less time than on a single position.
+    /// Measures large requests on a shard pool: several that each need more than half of the remaining balance, one
+    /// that needs the whole balance, and one that needs the whole remainder after many small requests. A request that
+    /// leaves enough funds for the next must not delay it, so several large requests take less time than on a single
+    /// position.
     async fn large(&mut self) -> PartResult {
         let strategy = StrategyConfig::Shards { target: 100, batch: 1, linger: Duration::ZERO };
         let all = u64::try_from(participants::Participants::holding()).unwrap_or(u64::MAX);
@@ -401,7 +397,7 @@ impl CalibratedTable<'_> {
             };
             self.row(FigureRow::new("large settlements", name, "s", wanted, model, measured.burst_seconds));
         }
-        // it came last: it waits for the requests before it, and for nothing else
+        // the large request arrives last, so it should wait only for the requests before it
         let name = "1 of all that 999 small ones leave, at the same time";
         let measured = self.measure(&burst::with_large_last(name, strategy.clone())).await?;
         let rate = self.costs.rate(&strategy, 1).unwrap_or_default();
@@ -426,8 +422,8 @@ fn open(rate: u32, warm_up: Duration, length: Duration) -> ArrivalPattern {
     ArrivalPattern::Open { rate, warm_up, length }
 }
 
-/// Length of runs whose clients propose and settle almost in step: cycles that are cut off at either end of the measurement
-/// must have little weight.
+/// The duration of runs whose clients propose and settle almost in lockstep. It spans many cycles, so that the partial
+/// cycles at the start and end barely affect the result.
 const MANY_CYCLES: Duration = Duration::from_secs(12);
 
 /// How long a batch waits for more requests: short compared with the model's latencies, and zero without batches.

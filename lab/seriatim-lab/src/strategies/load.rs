@@ -23,9 +23,10 @@ use bench::schedule::Schedule;
 
 /// Highest latency that the histograms distinguish, in microseconds.
 const LATENCY_MAX: u64 = 3_600_000_000;
-/// Number of times that live positions are counted during a run.
+/// How many times the unspent positions are counted during a run.
 const SAMPLES: u32 = 40;
-/// Number of parts of the measurement with figures of their own, so that two runs can be compared with a spread.
+/// The number of equal intervals into which a measurement is divided. Each is reported separately, so that a comparison
+/// of two runs can show a spread.
 const PARTS: u32 = 5;
 /// Number of proposals that are made concurrently before a burst.
 const PROPOSED_AT_ONCE: usize = 2_000;
@@ -39,23 +40,23 @@ pub struct Performance {
     pub latency_ms: Latency,
 }
 
-/// The results of one scenario. Times are divided by the model's slowdown, if there is one. The strategies' counters
-/// (transactions, retries, rejections, upkeep, races) cover the time from the start of the measurement to the end of the run.
-/// Failures and unknown outcomes cover the whole run, so that none is overlooked.
+/// The results of one scenario. Times are divided by the model's slowdown factor, if any. The strategies' counters
+/// (transactions, retries, rejections, maintenance, races) cover the time from the start of the measurement to the end
+/// of the run. Failures and unknown outcomes cover the whole run, so that none is overlooked.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct ScenarioResult {
     /// The scenario's name.
     pub scenario: String,
     /// The name of the contention strategy.
     pub strategy: String,
-    /// Settlements per second that were due, in an open loop.
+    /// The offered load in settlements per second, if the scenario is an open loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offered_per_second: Option<f64>,
     /// Number of settlements during the measurement.
     pub settled: u64,
     /// Settlements per second during the measurement.
     pub settlements_per_second: f64,
-    /// Number of settlements by the strategies' own count.
+    /// The number of settlements according to the strategies' metrics.
     pub settled_by_strategy: u64,
     /// Number of failed settlements by reason.
     pub failed: BTreeMap<String, u64>,
@@ -65,7 +66,7 @@ pub struct ScenarioResult {
     pub latency_ms: Latency,
     /// The results of each fifth of the measurement; empty for a burst.
     pub parts: Vec<Performance>,
-    /// Latency from the request to the strategy to the settlement's outcome, without the proposal.
+    /// The latency from handing a request to the strategy until the settlement's outcome, excluding the proposal.
     pub settle_latency_ms: Latency,
     /// Time of a burst from the first request to the last outcome, in seconds.
     pub burst_seconds: f64,
@@ -74,7 +75,7 @@ pub struct ScenarioResult {
     pub burst_ended: Option<Instant>,
     /// Number of the hot parties' transactions that committed.
     pub transactions: u64,
-    /// Share of their ordered transactions that were rejected there.
+    /// The fraction of the hot parties' sequenced transactions that were rejected.
     pub wasted_share: f64,
     /// Number of requests that were sent again.
     pub retries: u64,
@@ -88,11 +89,11 @@ pub struct ScenarioResult {
     pub upkeep_per_second: f64,
     /// Number of settlements that used the remainder of a p99 pool.
     pub on_remainder: u64,
-    /// Number of lost races.
+    /// The number of times that a competing transaction spent a strategy's input first.
     pub lost_races: u64,
-    /// Number of live positions of the hot parties over time, in seconds since the start.
+    /// Samples of the hot parties' unspent position count, as (seconds since the start, count).
     pub live_positions: Vec<(f64, u64)>,
-    /// The winners of lost races, with the number of losers that named each.
+    /// For each transaction that won a race for an input, the number of rejections that identified it as the spender.
     #[serde(skip)]
     pub winners: BTreeMap<TransactionId, u64>,
     /// The acknowledged transactions.
@@ -104,13 +105,13 @@ pub struct ScenarioResult {
 }
 
 impl ScenarioResult {
-    /// The results of the whole run.
+    /// Returns the throughput and latency of the whole run.
     #[must_use]
     pub const fn performance(&self) -> Performance {
         Performance { settlements_per_second: self.settlements_per_second, latency_ms: self.latency_ms }
     }
 
-    /// A figure of each part.
+    /// Extracts one figure from each part of the measurement.
     #[must_use]
     pub fn samples(&self, figure: fn(&Performance) -> f64) -> Vec<f64> {
         self.parts.iter().map(figure).collect()
@@ -122,7 +123,8 @@ struct Tally {
     begun: Instant,
     window: Option<(Instant, Instant)>,
     in_steps: bool,
-    /// The arrival time of each transaction's first outcome, and its number of settlements.
+    /// For each transaction, the time at which its first outcome arrived and the number of settlements that it
+    /// contains.
     transactions: BTreeMap<TransactionId, (Instant, u64)>,
     latency: Histogram<u64>,
     /// The latencies of each part of the measurement.
@@ -222,9 +224,9 @@ impl Tally {
     }
 }
 
-/// The growth rate of a count, as the least-squares slope over the times at which it grew; each point has half of its own
-/// growth. If all shards report at once and the count grows in steps, the result does not depend on where the first and the
-/// last step fall.
+/// Returns the growth rate of a cumulative count, as the least-squares slope over (time, increment) points. Each point
+/// is placed halfway up its own increment. When all shards report at once, the count grows in steps, and this keeps the
+/// result independent of where the first and last steps fall.
 fn slope(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
     let mut before = 0.0;
     let points: Vec<(f64, f64)> = growth
@@ -247,9 +249,6 @@ fn micros(time: Duration) -> u64 {
 type SharedTally = Arc<Mutex<Tally>>;
 
 /// Runs a scenario. When this returns, all its transactions have an outcome.
-///
-/// # Errors
-/// If the scenario cannot be set up.
 pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResult, ScenarioFault> {
     let participants = Participants::open(testbed, scenario).await?;
     let participants = Arc::new(participants);
@@ -281,7 +280,7 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
         measured.offered_per_second = Some(f64::from(rate));
     }
     if scenario.strategy == StrategyConfig::Naive {
-        // `naive` is meant to lose races: release the funds that are locked for the losers
+        // The `naive` strategy loses races by design, so release the funds allocated to its failed settlements.
         measured.acknowledged.extend(participants.withdraw().await?);
     }
     Ok(measured)
@@ -351,7 +350,8 @@ async fn closed(
     finish(participants, tally, (begin, end), join_all(workers)).await
 }
 
-/// Rate and durations are those of the model, without slowdown.
+/// Runs settlements at a fixed rate. `rate` and the durations are given in model time, before the slowdown factor is
+/// applied.
 async fn open_loop(
     participants: &Arc<Participants>,
     sizes: &Arc<Mutex<SizeSource>>,
@@ -386,7 +386,7 @@ fn draw(sizes: &Mutex<SizeSource>) -> i128 {
     sizes.lock().unwrap_or_else(PoisonError::into_inner).draw()
 }
 
-/// Makes one settlement, which began or was due at `since`.
+/// Proposes and settles one trade. Latency is measured from `started_at`, the actual or scheduled start time.
 async fn settle_one(participants: &Participants, number: usize, size: i128, since: Instant, tally: &Mutex<Tally>) {
     let seller = &participants.sellers[number % participants.sellers.len()];
     let requested;
@@ -407,7 +407,7 @@ async fn settle_one(participants: &Participants, number: usize, size: i128, sinc
     }
 }
 
-/// Waits for the load, and counts live positions in the meantime.
+/// Waits for the load to finish, sampling the number of unspent positions in the meantime.
 async fn finish<T>(
     participants: &Participants,
     tally: SharedTally,
@@ -422,7 +422,7 @@ async fn finish<T>(
     let mut load = std::pin::pin!(load);
     loop {
         tokio::select! {
-            // the tally has the results
+            // the load's output is not needed, because its results are recorded in `tally`
             _ = &mut load => break,
             () = sleep_until(window.0), if before.is_none() => before = Some(metrics_of(participants)),
             now = ticks.tick() => {
@@ -455,7 +455,7 @@ fn metrics_of(participants: &Participants) -> Metrics {
     total
 }
 
-/// The difference between two states of the counters.
+/// Returns how much each counter has increased between `before` and `now`.
 fn since(before: &Metrics, now: Metrics) -> Metrics {
     let mut rejected = now.rejected;
     for (reason, count) in &mut rejected {

@@ -1,4 +1,4 @@
-//! The performance that a cost model predicts for a strategy, and a cost model fitted to measurements of a ledger.
+//! Predicts a strategy's performance from a cost model, and fits a cost model to measurements of a ledger.
 
 use std::time::Duration;
 
@@ -8,19 +8,20 @@ use serde::Serialize;
 use crate::line::FittedLine;
 use bench::report::count;
 
-/// Settlements per transaction: the ledger's limits allow about 250, less what else the transaction contains.
+/// The maximum number of settlements per transaction. The ledger's limits allow about 250, but the rest of the
+/// transaction also needs room.
 pub(super) const SETTLEMENTS_MAX: usize = 200;
 
-/// Costs in seconds, from the slow-ledger model or from a fit.
+/// Transaction latencies and processing times in seconds, taken from the slow-ledger model or fitted to measurements.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Costs {
     /// Latency of a transaction that settles nothing.
     pub latency_fixed: f64,
     /// Latency that each settlement adds.
     pub latency_per_settlement: f64,
-    /// Time for which a transaction that settles nothing occupies the whole ledger.
+    /// The processing time of a transaction without settlements, at the ledger's full capacity.
     pub work_fixed: f64,
-    /// Time that each settlement adds to that.
+    /// The processing time that each settlement adds to `work_fixed`.
     pub work_per_settlement: f64,
     /// Time to apply one command, if known.
     pub command: Option<f64>,
@@ -40,10 +41,10 @@ impl From<CostModel> for Costs {
 }
 
 impl Costs {
-    /// The costs as a model for planning: one processor that is as fast as the whole ledger.
+    /// Converts the costs to a [`CostModel`] for planning, with a single CPU that is as fast as the whole ledger.
     #[must_use]
     pub fn model(&self) -> CostModel {
-        // a fitted line may begin below zero
+        // a fitted cost can be negative, and is then treated as zero
         let time = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or_default();
         CostModel {
             latency_fixed: time(self.latency_fixed),
@@ -62,7 +63,7 @@ impl Costs {
         self.latency_fixed + self.latency_per_settlement * count(settlements)
     }
 
-    /// Settlements per second with transactions one after another on one position.
+    /// Returns the settlements per second when transactions of `batch` settlements run sequentially on one position.
     #[must_use]
     pub fn serial_rate(&self, batch: usize) -> f64 {
         count(batch) / self.latency(batch)
@@ -94,8 +95,8 @@ impl Costs {
     }
 }
 
-/// Fits costs to measured rates by batch size: of batches one after another on one position, and of batches that keep the
-/// ledger busy.
+/// Fits costs to measured (batch size, rate) pairs. `serial` holds the rates of sequential batches on one position, and
+/// `saturated` holds the rates with the ledger fully loaded.
 #[must_use]
 pub fn fit(serial: &[(usize, f64)], saturated: &[(usize, f64)]) -> Option<Costs> {
     let per_transaction = |rates: &[(usize, f64)]| {

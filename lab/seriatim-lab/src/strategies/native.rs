@@ -1,5 +1,5 @@
-//! Measures the strategies on a ledger at full speed. Costs are fitted to it, and each result is reported next to the
-//! prediction of the fit and of the slow-ledger model.
+//! Measures the strategies on a ledger at full speed. A cost model is fitted to the ledger, and each result is reported
+//! next to the predictions of the fitted model and the slow-ledger model.
 
 use std::time::Duration;
 
@@ -14,38 +14,42 @@ use super::{ArrivalPattern, Scenario, batch_of, burst, participants};
 use crate::compare::median;
 use bench::report::{count, whole};
 
-/// Batch sizes of the sweep, in an order that does not correlate with the ledger's age.
+/// The batch sizes to measure. They are shuffled so that batch size does not correlate with the ledger's growth during
+/// the benchmark.
 const SWEEP: [usize; 7] = [10, 100, 1, 50, 5, 25, 2];
-/// Number of hot parties for the per-position rows with and without batches: enough to keep the ledger busy.
+/// The number of hot parties in batched per-position runs. Like `HOT_POSITIONS_UNBATCHED`, it is enough to saturate the
+/// ledger.
 const POSITIONS: usize = 128;
 const POSITIONS_UNBATCHED: usize = 512;
-/// Number of bookkeeping batches that are kept full at the same time: as many as the fastest pool has shards.
+/// The number of full bookkeeping batches in flight at once. It equals the shard count of the fastest shard pool.
 const BOOKKEEPING_BATCHES: usize = 16;
 /// Batches in flight per position: one settles, the next is proposed, and the others wait.
 const BATCHES_PER_POSITION: usize = 4;
-/// Maximum number in flight: what the fastest ledger settles in one second.
+/// The maximum number of settlements in flight: as many as the fastest ledger settles in one second.
 const IN_FLIGHT_MAX: usize = 40_000;
-/// Quantities of the settlements, in minor units: half are below the median, one in a hundred is more than ten times as large.
+/// The median settlement quantity, in minor units. With `SIZE_SIGMA`, one quantity in a hundred is more than ten times
+/// the median.
 const MEDIAN: f64 = 1_000.0;
 const SIGMA: f64 = 1.0;
 const SIZES: Sizes = Sizes::LogNormal { median: MEDIAN, sigma: SIGMA };
 /// Share of the peak rate to offer in an open loop, in percent.
 const OFFERED_PERCENT: u32 = 70;
-/// The same for a second run, which shows whether the peak is an artefact of a load that waits for the ledger.
+/// The percentage of the peak rate offered in a second open-loop run, which shows whether the peak is an artefact of
+/// closed-loop measurement.
 const NEARLY_ALL_PERCENT: u32 = 95;
-/// Latency that a strategy may have without penalty: the 99th percentile at [`OFFERED_PERCENT`] of its peak. The fastest
-/// strategy is the best, but with N times this latency its peak counts for an N-th.
+/// The highest p99 latency, at [`OFFERED_PERCENT`] of peak throughput, that incurs no ranking penalty. Strategies are
+/// ranked by peak throughput, which is divided by N if the latency is N times this limit.
 const P99_MAX_MS: f64 = 100.0;
-/// Number of latency runs for each of the best strategies, on a new ledger each. A single run is too short: its p99 changes by
-/// half, depending on whether a flush falls into it.
+/// The number of latency runs for each of the best strategies, each on a new ledger. One run is too short, because its
+/// p99 varies by half depending on whether a flush occurs during the run.
 pub const LATENCY_RUNS: usize = 3;
 /// Factor by which the warm-up before a latency run is longer: new nodes allocate most of their memory in the first ten seconds.
 const COLD_WARM_UP_FACTOR: u32 = 5;
 
-/// Name, unit and value of a figure.
+/// A figure's name, its unit, and the function that extracts its value.
 type Figure = (&'static str, &'static str, fn(&Performance) -> f64);
 
-/// The settings of native mode.
+/// The settings of native mode, which benchmarks the strategies on a cluster at full speed.
 #[derive(Debug, Clone)]
 pub struct NativeOptions {
     /// Duration of each run's measurement.
@@ -54,7 +58,7 @@ pub struct NativeOptions {
     pub warm_up: Duration,
     /// The strategies to measure besides the sweep. All but `per-position` have one hot party.
     pub strategies: Vec<StrategyConfig>,
-    /// Whether to fit the costs first.
+    /// Whether to start with a sweep over batch sizes, to which a cost model is fitted.
     pub sweep: bool,
     /// Settlements per second to offer each strategy in an open loop, instead of a search for its peak.
     pub rate: Option<u32>,
@@ -92,7 +96,7 @@ pub fn strategies() -> Vec<StrategyConfig> {
 
 /// Receives the progress of a measurement.
 pub trait NativeObserver: Sync {
-    /// A run begins; `number` counts from 1 to `of`.
+    /// Called when a run starts. `number` counts from 1 to `total_runs`.
     fn begins(&self, name: &str, number: usize, of: usize);
 }
 
@@ -101,13 +105,13 @@ pub trait NativeObserver: Sync {
 pub struct Best {
     /// The condition under which strategies are compared.
     pub constraint: &'static str,
-    /// The strategy that did best under it.
+    /// The highest-scoring strategy under this constraint.
     pub strategy: StrategyConfig,
-    /// The run at its peak.
+    /// The closed-loop run that measured the strategy's peak throughput.
     pub peak: ScenarioResult,
-    /// Its peak rate after the penalty for latency ([`P99_MAX_MS`]).
+    /// The strategy's peak throughput after the latency penalty (see [`P99_MAX_MS`]).
     score: f64,
-    /// Its latency runs, below the peak.
+    /// The open-loop runs that measured the strategy's latency below its peak throughput.
     pub below_peak: Vec<ScenarioResult>,
 }
 
@@ -118,12 +122,12 @@ impl Best {
     }
 }
 
-/// The constraints under which strategies compete.
+/// The labels of the categories in which strategies are ranked.
 const CONSTRAINTS: [&str; 2] = ["one position with constraints", "one position under a grant"];
 const POSITION: usize = 0;
 const GRANT: usize = 1;
 
-/// The runs of native mode. The caller passes the ledger to each part.
+/// Runs the strategy benchmark in native (full-speed) mode. The caller supplies a testbed for each measurement.
 pub struct Native<'a> {
     options: &'a NativeOptions,
     observer: &'a dyn NativeObserver,
@@ -141,7 +145,7 @@ impl std::fmt::Debug for Native<'_> {
 }
 
 impl<'a> Native<'a> {
-    /// Prepares the runs.
+    /// Creates the benchmark and counts the runs that it will perform.
     #[must_use]
     pub fn new(options: &'a NativeOptions, observer: &'a dyn NativeObserver, report: &'a mut StrategiesReport) -> Self {
         let swept = if options.sweep { 2 * SWEEP.len() } else { 0 };
@@ -188,9 +192,6 @@ impl<'a> Native<'a> {
 
     /// Measures batches of every size, one after another on a single position, and on enough positions to keep the ledger busy.
     /// The costs that are fitted to the result predict the later runs.
-    ///
-    /// # Errors
-    /// If a scenario cannot be set up.
     pub async fn sweep(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
         let (mut alone, mut busy) = (Vec::new(), Vec::new());
         for batch in SWEEP {
@@ -243,12 +244,10 @@ impl<'a> Native<'a> {
         });
     }
 
-    /// Measures one strategy: its peak in a closed loop, then two shares of that in an open loop. Strategies on one position with
-    /// constraints also get a settlement of the whole holding while others are in progress. `serial` has no open loop, because
-    /// requests would only queue. `naive` and `split` have one burst each.
-    ///
-    /// # Errors
-    /// If a scenario cannot be set up.
+    /// Measures one strategy's peak throughput in a closed loop, then offers two fractions of that peak in an open
+    /// loop. Strategies in the "one position with constraints" category also settle the whole holding while other
+    /// settlements are in flight. `serial` has no open-loop runs, because requests would only queue. `naive` and
+    /// `split` run one burst each.
     pub async fn strategy(
         &mut self,
         testbed: &Testbed,
@@ -296,7 +295,8 @@ impl<'a> Native<'a> {
         Ok(())
     }
 
-    /// A burst with the fastest plan for the fitted costs, or for the slow-ledger model if there are none.
+    /// Measures a burst with the fastest split plan for the fitted costs, or for the slow-ledger model if no costs were
+    /// fitted.
     async fn split(&mut self, testbed: &Testbed, gather: Duration) -> Result<(), participants::ScenarioFault> {
         let fitted = self.costs.as_ref().map(Costs::model);
         let plan = burst::plan(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
@@ -317,7 +317,8 @@ impl<'a> Native<'a> {
         Ok(())
     }
 
-    /// The rate in a closed loop with enough in flight to fill every transaction that the strategy can have in progress.
+    /// Measures peak throughput in a closed loop, with enough settlements in flight to fill all of the strategy's
+    /// concurrent transactions.
     async fn peak(
         &mut self,
         testbed: &Testbed,
@@ -362,7 +363,7 @@ impl<'a> Native<'a> {
         Ok(measured)
     }
 
-    /// Adds a pool of shards to the curve for its batch size.
+    /// Adds a shard pool's measurement to the throughput curve for its batch size.
     fn knee(&mut self, batch: usize, point: CurvePoint) {
         let mut knee = Curve::knee(batch);
         let curves = &mut self.report.curves;
@@ -423,16 +424,13 @@ impl<'a> Native<'a> {
             let row = FigureRow::alone(label, format!("{figure} at {rate}"), unit, median).with_samples(samples);
             self.report.rows.push(FigureRow { model: offered, ..row });
         }
-        // an empty sum is -0
+        // adding 0.0 turns the -0.0 of an empty sum into 0.0
         let rejected = 0.0 + runs.iter().flat_map(|run| run.rejected_per_second.values()).sum::<f64>();
         let figure = format!("rejected at {rate}");
         self.report.rows.push(FigureRow::alone(label, figure, "1/s", rejected / count(runs.len())));
     }
 
     /// Measures the latency of one of the best strategies once more, below its peak.
-    ///
-    /// # Errors
-    /// If the scenario cannot be set up.
     pub async fn latency(&mut self, testbed: &Testbed, best: &mut Best) -> Result<(), participants::ScenarioFault> {
         let which = format!(", run {}", best.below_peak.len() + 1);
         let offered = (OFFERED_PERCENT, self.options.warm_up * COLD_WARM_UP_FACTOR);
@@ -440,7 +438,7 @@ impl<'a> Native<'a> {
         Ok(())
     }
 
-    /// Reports the runs of [`Self::latency`]: their medians, and the highest p99.
+    /// Reports the medians and the highest p99 of the runs made by [`Self::measure_latency`].
     pub fn report_latency(&mut self, best: &Best) {
         let label = best.label();
         self.report.remarks.push(format!("The {label} is {}.", best.strategy));
@@ -469,7 +467,7 @@ const fn parties_of(strategy: &StrategyConfig) -> usize {
     }
 }
 
-/// The index in [`CONSTRAINTS`] under which a strategy competes, if it does.
+/// Returns the index in [`CONSTRAINTS`] of the category in which the strategy is ranked, or `None` if it is not ranked.
 const fn constraint_of(strategy: &StrategyConfig) -> Option<usize> {
     match strategy {
         StrategyConfig::Batching { .. } | StrategyConfig::Shards { .. } | StrategyConfig::P99 { .. } => Some(POSITION),
@@ -486,7 +484,7 @@ fn wasted(label: &str, measured: &ScenarioResult) -> FigureRow {
     FigureRow::new(label, "wasted share of the order", "", ExpectedRelation::AtMost, 0.01, measured.wasted_share)
 }
 
-/// Number of runs that [`Native::strategy`] makes.
+/// Returns the number of runs that [`NativeBenchmark::measure_strategy`] performs for the strategy.
 fn runs_of(strategy: &StrategyConfig) -> usize {
     match strategy {
         StrategyConfig::Naive | StrategyConfig::Serial | StrategyConfig::Split { .. } => 1,
@@ -499,7 +497,7 @@ fn runs_of(strategy: &StrategyConfig) -> usize {
 fn in_flight(strategy: &StrategyConfig, parties: usize) -> usize {
     let lanes = match strategy {
         StrategyConfig::Shards { target, .. } | StrategyConfig::P99 { target, .. } => *target,
-        // the strategy has no limit of its own: more would only wait in the nodes
+        // Bookkeeping does not limit its own concurrency, and more requests would only queue in the nodes.
         StrategyConfig::Bookkeeping { batch, .. } => (POSITIONS / (*batch).max(1)).max(BOOKKEEPING_BATCHES),
         StrategyConfig::Command => POSITIONS,
         StrategyConfig::Naive

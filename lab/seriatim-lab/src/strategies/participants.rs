@@ -17,7 +17,7 @@ use bench::trade::TradeFault;
 
 /// Initial stock of each hot party.
 const HOLDING: i128 = 1_000_000_000_000;
-/// Initial cash of the counterparty: one position, which it keeps.
+/// The counterparty's initial cash, issued as a single position that it keeps.
 const CASH: i128 = 1_000_000;
 /// Validity of allocations, in milliseconds.
 const ALLOCATION_MS: u64 = 3_600_000;
@@ -27,7 +27,7 @@ const ISSUED_TO: usize = 200;
 const WITHDRAWN_TOGETHER: usize = 200;
 /// How long the first proposal of a batch waits for others.
 const PROPOSALS_LINGER: Duration = Duration::from_millis(10);
-/// As long as any run, because the waiting time itself is measured.
+/// The timeout of settlement requests. It is as long as any run, because waiting time is part of the measurement.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The reason why a scenario cannot run.
@@ -36,7 +36,7 @@ pub enum ScenarioFault {
     /// A client cannot be created.
     #[error(transparent)]
     Client(#[from] ConfigurationFault),
-    /// The ledger refuses a transaction before or after the load.
+    /// The ledger refused a setup or cleanup transaction.
     #[error("before or after the load: {0}")]
     Trade(#[from] TradeFault),
     /// A strategy cannot be opened.
@@ -58,7 +58,7 @@ impl From<Problem> for ScenarioFault {
 pub struct Seller {
     /// The party that signs as the seller.
     pub party: Party,
-    /// The strategy with which it settles.
+    /// The contention strategy that the seller uses to settle.
     pub strategy: Arc<dyn Strategy>,
 }
 
@@ -74,7 +74,7 @@ pub struct Participants {
     buyer_key: Key,
     /// The asset that the hot parties sell.
     pub stock: AssetType,
-    /// The asset in which they are paid.
+    /// The asset in which the sellers are paid.
     pub cash: AssetType,
     /// The issued quantity of each asset.
     pub supply: Vec<(AssetType, Quantity)>,
@@ -84,14 +84,14 @@ pub struct Participants {
 }
 
 impl Participants {
-    /// Issues the initial holdings of a scenario's parties, and opens their strategies. The parties' keys depend on the testbed's
-    /// `run`, so that runs on the same ledger do not share parties.
+    /// Issues the initial holdings of a scenario's parties, and opens their strategies. The parties' keys depend on the
+    /// testbed's `run_id`, so that runs on the same ledger do not share parties.
     ///
     /// # Errors
     /// If the ledger refuses one of the transactions.
     ///
     /// # Panics
-    /// Never: the numbers of a workload fit.
+    /// Never: the number of parties always fits in an `i128`.
     pub async fn open(testbed: &Testbed, scenario: &Scenario) -> Result<Self, ScenarioFault> {
         let Testbed { sellers, buyers, model, outbox, run, .. } = testbed;
         let name = &scenario.name;
@@ -168,10 +168,8 @@ impl Participants {
         Terms { legs, nonce: self.client.nonce() }
     }
 
-    /// Makes the counterparty's proposal. Commands draw on positions directly, so they get only terms.
-    ///
-    /// # Errors
-    /// If the ledger refuses it.
+    /// Submits the counterparty's proposal. The command strategy spends positions directly, so its proposal has terms
+    /// but no allocations.
     pub async fn propose(&self, seller: &Seller, quantity: i128) -> Result<Proposal, Unsettled> {
         let terms = self.sale(seller, quantity);
         if self.commands {
@@ -199,7 +197,7 @@ impl Participants {
         Ok(acknowledged)
     }
 
-    /// Number of live positions of all hot parties, according to their strategies.
+    /// Returns the number of unspent positions of all hot parties, as tracked by their strategies.
     #[must_use]
     pub fn live_positions(&self) -> usize {
         let stocks = |seller: &Seller| seller.strategy.stocks().values().map(|stock| stock.positions()).sum::<usize>();

@@ -1,4 +1,4 @@
-//! The report of a run of strategies.
+//! The report of the contention strategy benchmark.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use bench::report::Report;
 /// Largest relative deviation from the model for [`ExpectedRelation::About`].
 const TOLERANCE: f64 = 0.05;
 
-/// The name in JSON of the throughput that stands beside the slow-ledger model's. Reports are matched by it, so it cannot change.
+/// The JSON name of the figure that compares throughput with the slow-ledger model. Figures in different reports are
+/// matched by name, so it must not change.
 pub(crate) const SLOW_LEDGER_THROUGHPUT: &str = "throughput, by the document";
 
 /// The name of a figure as tables show it.
@@ -45,11 +46,12 @@ pub struct FigureRow {
     pub model: Option<f64>,
     /// The measured value.
     pub measured: f64,
-    /// The unit of both.
+    /// The unit of the predicted and the measured value.
     pub unit: String,
-    /// The expected relation between them.
+    /// How the measured value is expected to compare with the prediction.
     pub wanted: ExpectedRelation,
-    /// The values of the single runs, or of the parts of the only run; empty if there is just one value.
+    /// The values of the individual runs, or of the parts of the run if there was only one. Empty if there is just one
+    /// value.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<f64>,
 }
@@ -76,7 +78,7 @@ impl FigureRow {
         }
     }
 
-    /// The same row with the samples behind the measured value.
+    /// Attaches the samples from which the measured value was derived.
     #[must_use]
     pub fn with_samples(self, samples: Vec<f64>) -> Self {
         Self { samples, ..self }
@@ -107,7 +109,8 @@ impl FigureRow {
         self.unit == "ms" || self.unit == "s" || self.unit.ends_with("/s")
     }
 
-    /// Explains why a row does not hold. The machine's own time adds to the model's, so it can only make the result slower.
+    /// Explains why the measured value misses the expectation. The machine's processing time adds to the modelled
+    /// delays, so it can only explain a result that is slower than predicted.
     #[must_use]
     pub fn reason(&self, slowdown: u32) -> String {
         let Self { strategy, figure, unit, .. } = self;
@@ -146,10 +149,10 @@ pub struct CurvePoint {
     pub measured: f64,
 }
 
-/// A curve of the report.
+/// A series of measured and predicted values, drawn as a chart in the report.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Curve {
-    /// The heading of its chart.
+    /// The title of the chart.
     pub title: String,
     /// The label of the horizontal axis.
     pub along: String,
@@ -190,7 +193,7 @@ pub struct StrategiesReport {
     pub fitted: Option<Costs>,
     /// The results of each scenario.
     pub runs: Vec<ScenarioResult>,
-    /// Remarks on the rows: why one does not hold, or differs from the model.
+    /// Notes that explain why a figure misses its expectation or differs from the model.
     pub remarks: Vec<String>,
     /// The audit of the end state, and all problems.
     pub audit: Report,
@@ -204,8 +207,8 @@ impl StrategiesReport {
         Self { workload: "bench strategies".to_owned(), mode: mode.to_owned(), audit, ..Self::default() }
     }
 
-    /// Adds the results of a scenario. Failed settlements count as problems, except for the strategy that is meant to show how
-    /// they fail.
+    /// Adds the results of a scenario. Failed settlements count as problems, except with the `naive` strategy, which is
+    /// expected to fail.
     pub fn add(&mut self, measured: ScenarioResult) {
         self.audit.unknown += measured.unknown;
         if measured.strategy != StrategyConfig::Naive.name() {
@@ -217,14 +220,14 @@ impl StrategiesReport {
         self.runs.push(measured);
     }
 
-    /// The rows that do not hold.
+    /// Returns the rows whose measured value misses the expectation.
     pub fn failing(&self) -> impl Iterator<Item = &FigureRow> {
         self.rows.iter().filter(|row| !row.holds())
     }
 
-    /// Whether nothing is unknown, lost, stuck or unbalanced. In calibrated mode, every limit has to hold too, except those of
-    /// times and rates: these most often miss the model because of the machine's speed, which is not an error. A remark explains
-    /// each of them.
+    /// Returns whether the audit found nothing unknown, lost, stuck or unbalanced. In calibrated mode, every upper and
+    /// lower bound must also be met, except on times and rates. Those usually miss the model because of the machine's
+    /// speed, so they get a remark and do not count as errors.
     #[must_use]
     pub fn is_good(&self) -> bool {
         let is_bound = |row: &FigureRow| {

@@ -1,4 +1,4 @@
-//! The quantities that settlements move.
+//! Distributions of the quantities that benchmark settlements transfer.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -10,18 +10,18 @@ use bench::report::whole;
 pub enum Sizes {
     /// Every request is for one unit.
     One,
-    /// Always this quantity.
+    /// Every request is for the given quantity.
     Fixed(u64),
-    /// Each takes the same percentage of what the previous ones have left.
+    /// Each request takes the same percentage of the remaining holding.
     Shares {
         /// The initial holding.
         of: u64,
         /// The share, from 0 to 100.
         percent: u64,
     },
-    /// A number of ones, then one of everything that they have left.
+    /// Several one-unit requests, followed by one request for the entire remaining holding.
     OnesThenAll {
-        /// Number of ones.
+        /// The number of one-unit requests.
         ones: u64,
         /// The initial holding.
         of: u64,
@@ -33,16 +33,16 @@ pub enum Sizes {
         /// Standard deviation of the natural logarithm.
         sigma: f64,
     },
-    /// A Pareto distribution: a few are very large.
+    /// A Pareto distribution, in which a few quantities are very large.
     Pareto {
         /// The smallest quantity.
         smallest: f64,
-        /// The shape: the smaller, the heavier the tail.
+        /// The shape parameter. Smaller values give a heavier tail.
         alpha: f64,
     },
 }
 
-/// A sequence of quantities that the seed determines.
+/// A seeded, deterministic generator of settlement quantities.
 #[derive(Debug)]
 pub struct SizeSource {
     sizes: Sizes,
@@ -51,7 +51,7 @@ pub struct SizeSource {
 }
 
 impl SizeSource {
-    /// Starts the sequence of this seed.
+    /// Creates a generator with the given distribution and seed.
     #[must_use]
     pub fn new(sizes: Sizes, seed: u64) -> Self {
         Self { sizes, taken: 0, random: StdRng::seed_from_u64(seed) }
@@ -84,7 +84,7 @@ impl SizeSource {
         radius * (std::f64::consts::TAU * self.random.random::<f64>()).cos()
     }
 
-    /// A value above zero and up to one.
+    /// Returns a uniformly distributed value in (0, 1].
     fn above_zero(&mut self) -> f64 {
         1.0 - self.random.random::<f64>()
     }
@@ -106,7 +106,7 @@ mod tests {
         let about = |found: i128, wanted: i128| assert!((found - wanted).abs() * 10 <= wanted, "{found} {wanted}");
         let normal = Sizes::LogNormal { median: 1_000.0, sigma: 1.0 };
         about(quantile(normal, 50), 1_000);
-        // exp(2.326)
+        // the 99th percentile is the median times exp(2.326)
         about(quantile(normal, 99), 10_240);
         let pareto = Sizes::Pareto { smallest: 100.0, alpha: 1.5 };
         about(quantile(pareto, 50), 158);

@@ -3,7 +3,7 @@
 use client::Client;
 use client::strategy::{CostModel, Outbox};
 
-/// Number of positions of one asset from which on the counterparty nets them, on a ledger without a cost model.
+/// The counterparty nets its positions of an asset once it holds this many. Applies to ledgers without a cost model.
 pub const COUNTERPARTY_NETS_AT: usize = 100;
 
 /// The environment in which scenarios run.
@@ -17,11 +17,13 @@ pub struct Testbed {
     pub model: CostModel,
     /// Factor by which everything is slower than the model; 1 for full speed.
     pub slowdown: u32,
-    /// Whether outcomes arrive in steps, those of all shards at once. They do if the cluster delays transactions by the model.
+    /// Whether the outcomes of all shards arrive at the same time, as happens when the cluster delays transactions by
+    /// the cost model.
     pub in_steps: bool,
-    /// Number of positions of one asset from which on the counterparty nets them. The model's figures assume no netting.
+    /// The counterparty nets its positions of an asset once it holds this many. The model's predictions assume no
+    /// netting.
     pub counterparty_nets_at: usize,
-    /// The outbox for the strategies' pending requests, if they are to have one.
+    /// The optional outbox that stores the strategies' pending requests.
     pub outbox: Option<Outbox>,
     /// Distinguishes this run's parties from those of other runs.
     pub run: u64,

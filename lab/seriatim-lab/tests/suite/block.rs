@@ -1,4 +1,5 @@
-//! Plans of artificial blocks: whatever their shape, every planned transaction is valid and the totals balance.
+//! Tests the conversion of synthetic Bitcoin blocks: for any transaction graph, every planned transaction is valid and
+//! the totals balance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +67,8 @@ fn block(transactions: Vec<Transaction>) -> Block {
     parse(&consensus::serialize(&block)).unwrap()
 }
 
-/// Applies the plan with the ledger's own checks and a simple set of live outputs. Returns the total of the live outputs.
+/// Applies the plan to a simple UTXO set, using the ledger's stateless validation. Returns the total quantity of the
+/// unspent outputs.
 fn run(plan: &BlockPlan) -> i128 {
     let mut live: BTreeMap<OutputId, Contract> = BTreeMap::new();
     let mut apply = |transaction: &SignedTransaction| {
@@ -172,7 +174,8 @@ proptest! {
                     external(number * 100 + turn)
                 }
             }).collect();
-            // a valid block spends no more than it has; inputs from outside are worth as much as needed
+            // A transaction must not spend more than its inputs. Inputs from earlier blocks are assumed to be large
+            // enough.
             let values: Vec<u64> = wanted.iter().map(|value| {
                 let value = if from_outside { *value } else { available.min(*value) };
                 available = available.saturating_sub(value);

@@ -1,4 +1,4 @@
-//! The laboratory's commands as users type them.
+//! End-to-end tests of the test harness's commands.
 
 use testing::skipped;
 

@@ -1,4 +1,4 @@
-//! Tests the laboratory and its commands.
+//! Integration tests of the test harness and its commands.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod block;

@@ -11,7 +11,7 @@ use seriatim_lab::strategies::native::{LATENCY_RUNS, Native, NativeObserver, Nat
 use seriatim_lab::strategies::report::StrategiesReport;
 use seriatim_lab::strategies::testbed::Testbed;
 
-/// The parts with their number of rows.
+/// The number of report rows that each part of the calibrated benchmark should produce.
 const PARTS: [(CalibratedPart, usize); CalibratedPart::ALL.len()] = [
     (CalibratedPart::Naive, 3),
     (CalibratedPart::Serial, 2),
@@ -52,7 +52,8 @@ async fn assert_sound(testbed: &Testbed, report: &StrategiesReport, name: &str) 
     assert!(end.is_good(), "{name}: {:?}", end.problems);
 }
 
-/// Asserts that every row of a part holds and that the end state passes the audit.
+/// Runs one part of the calibrated benchmark, and asserts that every figure meets its expectation and that the final
+/// state passes the audit.
 async fn assert_part_holds(part: CalibratedPart) {
     let rows = PARTS.iter().find(|(named, _)| *named == part).unwrap().1;
     let testbed = testbed(CostModel::SLOW_LEDGER);
@@ -64,7 +65,7 @@ async fn assert_part_holds(part: CalibratedPart) {
     assert_sound(&testbed, &report, part.name()).await;
 }
 
-/// The longest parts. Each has its own test below.
+/// The slowest parts of the calibrated benchmark, each of which has a separate test.
 const LONG: [CalibratedPart; 3] = [CalibratedPart::PerPosition, CalibratedPart::Bookkeeping, CalibratedPart::Shards];
 
 #[tokio::test(start_paused = true)]
@@ -104,7 +105,7 @@ async fn commands_are_as_fast_on_any_number_of_processors() {
     assert_eq!((report.rows.len(), report.failing().count()), (3, 0), "{:#?}", report.rows);
 }
 
-/// The number of the last run that was announced, and the announced total.
+/// Records the latest progress notification: the number of the current run and the total number of runs.
 #[derive(Default)]
 struct Announced(Mutex<(usize, usize)>);
 
@@ -114,7 +115,7 @@ impl NativeObserver for Announced {
     }
 }
 
-/// The native runs, here with the slow-ledger model so that time can be simulated.
+/// Runs native mode on a ledger with the slow-ledger cost model, so that time can be simulated.
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
 async fn every_strategy_has_its_native_runs_and_leaves_nothing_behind() {

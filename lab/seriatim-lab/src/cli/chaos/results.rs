@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use chaos_tests::report::{LiveReport, page};
 use seriatim::cli::output;
 
-/// The directory for a run's files: the chosen one, or the first of `chaos/NAME`, `chaos/NAME-2`, … that has no report.
+/// Returns the output directory of a run: `chosen` if given, otherwise the first of `chaos/NAME`, `chaos/NAME-2`, …
+/// that contains no report.
 pub(super) fn directory(chosen: Option<PathBuf>, name: &str) -> anyhow::Result<PathBuf> {
     let is_free = |directory: &PathBuf| !directory.join("report.json").exists();
     let first = PathBuf::from(format!("chaos/{name}"));

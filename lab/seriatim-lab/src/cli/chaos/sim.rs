@@ -138,7 +138,7 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// State that the threads share.
+/// The state shared by the threads that simulate seeds.
 struct SeedRunner<'a> {
     arguments: &'a SimArguments,
     begun: Instant,
@@ -154,7 +154,7 @@ struct SeedProgress {
     undecided: u64,
     availability_windows: u64,
     keep: Option<File>,
-    /// The error that ended the run early: a file that cannot be written.
+    /// The file write error that stopped the run early, if any.
     fault: Option<anyhow::Error>,
 }
 
@@ -229,7 +229,7 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The requested seeds; `None` if they exceed 64 bits.
+/// Returns the range of seeds to simulate, or `None` if the last seed would overflow a `u64`.
 fn seeds(arguments: &SimArguments) -> Option<RangeInclusive<u64>> {
     let last = match arguments.time {
         Some(_) => u64::MAX,
@@ -247,7 +247,7 @@ impl SeedRunner<'_> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Simulates until no seeds or no time are left.
+    /// Simulates seeds until none remain or the time limit is reached.
     fn work(&self) {
         while let Some(seed) = self.next() {
             let (report, operations) = simulate_with_history(&options(self.arguments, seed));
@@ -256,7 +256,7 @@ impl SeedRunner<'_> {
         }
     }
 
-    /// The next seed, if there is one. The first one is simulated even if no time is left.
+    /// Claims the next seed to simulate, if any. The first seed is simulated even if the time limit has passed.
     fn next(&self) -> Option<u64> {
         let mut progress = self.progress();
         let is_over = self.arguments.time.is_some_and(|time| self.begun.elapsed() >= time) && progress.begun > 0;

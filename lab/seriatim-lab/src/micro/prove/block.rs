@@ -1,5 +1,5 @@
-//! A Bitcoin block as evidence, applied to a real replica's state and reported by it. An additional batch contains a double
-//! spend that is claimed to have committed.
+//! Turns a Bitcoin block into prover evidence by applying it to a real replica. An additional, forged batch claims that
+//! a double spend committed.
 
 use std::sync::Arc;
 
@@ -20,21 +20,22 @@ use crate::micro::stored::StoredReplica;
 /// Transactions per batch.
 const BATCH: usize = 1_000;
 
-/// The evidence of the block, and the planted double spend.
+/// The prover evidence for a Bitcoin block, with an injected double spend.
 pub(super) struct BlockEvidence {
     pub(super) evidence: MeasuredChunks,
     pub(super) depth: usize,
-    /// The replay right before the batch with the planted transaction.
+    /// The state of the replay immediately before the forged batch.
     pub(super) before_planted: Replay,
-    /// That batch, which claims that the second spender committed too.
+    /// The forged batch, which claims that the double-spending transaction also committed.
     pub(super) planted: Testimony,
     pub(super) first: TransactionId,
     pub(super) second: TransactionId,
 }
 
-/// A replica and a replay right before a block, and the block's transactions.
+/// A replica and a replay that have applied a Bitcoin block's funding transactions, together with the block's own
+/// transactions.
 struct Funded {
-    // keeps the store's directory
+    // held so that the store's temporary directory is not deleted
     _directory: tempfile::TempDir,
     replica: StoredReplica,
     replay: Replay,

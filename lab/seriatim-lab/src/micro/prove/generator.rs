@@ -1,4 +1,5 @@
-//! Generated workloads for provers: swaps, payments, splits, merges and nets over many parties, with races and chains.
+//! Generates workloads for the proving benchmark: swaps, payments, splits, merges and netting among many parties, with
+//! conflicting spends and dependency chains.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +14,7 @@ use ledger::{
     Position, Quantity, RecordedOutcome, Rejection, Sequence, SupplyChange, Transaction, TransactionId, Unlock, merkle,
 };
 
-/// SplitMix64: the workload depends only on the seed.
+/// A SplitMix64 random number generator, so that the workload depends only on the seed.
 struct WorkloadRandom(u64);
 
 impl WorkloadRandom {
@@ -41,7 +42,8 @@ pub(super) struct GeneratedPosition {
     place: Place,
 }
 
-/// A transaction, the outputs that it spends, and the winner if it loses a race.
+/// A generated transaction, its inputs and, if it is a double spend, the id of the transaction that spent the input
+/// first.
 pub(super) type GeneratedTransaction = (Transaction, Vec<GeneratedPosition>, Option<TransactionId>);
 
 pub(super) struct WorkloadGenerator {
@@ -127,7 +129,8 @@ impl WorkloadGenerator {
         self.pool.swap_remove(position)
     }
 
-    /// Spends these positions. Pays each asset's total in this many parts, to random parties.
+    /// Builds a transaction that spends `inputs` and splits each asset's total into `pieces` outputs for random
+    /// parties.
     fn spend(&mut self, inputs: &[GeneratedPosition], pieces: usize) -> Transaction {
         let mut outputs = Vec::new();
         let mut sums: Vec<(AssetType, i128)> = Vec::new();
@@ -180,7 +183,8 @@ impl WorkloadGenerator {
         if depth > 1 {
             let (held, left) = self.chain.take().unwrap_or_else(|| (self.take(), depth));
             let transaction = self.spend(&[held], 2);
-            // the next transaction of the chain spends the first output of this one, which `commit` puts here
+            // `commit` replaces this position with the transaction's first output, which the next transaction in the
+            // chain spends.
             self.chain = (left > 1).then_some((held, left - 1));
             return (transaction, vec![held], None);
         }
@@ -240,7 +244,7 @@ impl WorkloadGenerator {
         (one, other)
     }
 
-    /// This position and up to `count - 1` others of the same asset.
+    /// Returns `first` and up to `count - 1` other positions of the same asset, taken from the pool.
     fn more_of(&mut self, first: GeneratedPosition, count: usize) -> Vec<GeneratedPosition> {
         let mut same = vec![first];
         for _ in 0..60 {

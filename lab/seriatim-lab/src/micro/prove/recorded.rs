@@ -10,12 +10,14 @@ use prover::{Prover, ProverSettings};
 
 use super::{SolverTotals, ThreadCpuTime, count, of_count, without_solver_percent};
 
-/// Number of rounds with a warm cache. One round before them fills it.
+/// The number of rounds measured with a warm pattern cache. One earlier round fills the cache.
 const WARM_ROUNDS: u32 = 3;
-/// Number of batches whose signatures are verified together. A prover that is behind takes up to 64 small ones, or two large ones.
+/// The number of batches whose signatures are verified together. A prover that is catching up takes up to 64 small
+/// batches, or two large ones, at a time.
 const JOB_BATCHES: usize = 16;
 
-/// Measures a ledger's batches from the first one on, each encoded as nodes send it.
+/// Measures the cost of proving `batches`, which start with the ledger's first batch and use the encoding that nodes
+/// send.
 pub(super) fn measure(batches: &[Vec<u8>], totals: &mut SolverTotals) -> anyhow::Result<RecordedCosts> {
     let mut prover = Prover::new(ProverSettings::default());
     let cold = StepTimes::over(batches, &mut prover, totals)?;
@@ -48,7 +50,7 @@ const STEPS: [&str; 6] = [
     "prove it by patterns",
 ];
 
-/// Processor time by step, and the number of transactions.
+/// The CPU time of each proving step, and the number of transactions processed.
 #[derive(Default)]
 struct StepTimes {
     seconds: [f64; STEPS.len()],

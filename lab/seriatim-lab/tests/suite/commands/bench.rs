@@ -1,4 +1,5 @@
-//! The benchmarks as users type them: `seriatim` starts the laboratory, which measures that same program.
+//! End-to-end tests of the benchmark commands. The `seriatim` binary starts the test harness, which in turn benchmarks
+//! that binary.
 use std::process::Output;
 
 use super::program::seriatim;
@@ -58,7 +59,8 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
     // the peak, two runs below it, one with a large settlement among small ones, and three latency runs of the best strategy
     let runs = native["runs"].as_array().unwrap();
     assert_eq!(runs.len(), 7);
-    // not `settled`, which leaves out what a busy machine completes after the measured second
+    // `settled` is not checked, because it excludes settlements that a busy machine completes after the one-second
+    // measurement
     assert!(runs.iter().all(|run| run["settled_by_strategy"].as_u64() > Some(0)), "{runs:#?}");
     assert_sound(&native["audit"]);
     std::fs::remove_file(file.path().with_extension("html")).unwrap();
@@ -72,7 +74,7 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
     let mut samples: Vec<f64> = serde_json::from_value(row["samples"].clone()).unwrap();
     samples.sort_by(f64::total_cmp);
     let [lowest, _, _, _, highest] = samples[..] else { panic!("one sample for each fifth: {samples:?}") };
-    // a fifth without any settlement leaves no ratio
+    // there is no spread if any of the five samples is zero
     let expected = (lowest > 0.0).then(|| [lowest / highest, highest / lowest]);
     let spread: Option<[f64; 2]> = serde_json::from_value(rate["spread"].clone()).unwrap();
     let rounded = |ends: [f64; 2]| ends.map(|end| format!("{end:.6}"));
@@ -98,7 +100,8 @@ fn a_file_that_is_not_a_block_is_refused_with_advice() {
     assert!(message.contains("consensus serialization"), "{message}");
 }
 
-/// A real block from the third-party test data. Without it, only the artificial blocks of `block.rs` are tested.
+/// Returns the path of a real Bitcoin block in the third-party test data. Without that data, only the synthetic blocks
+/// of `block.rs` are tested.
 fn real_block() -> String {
     let data = std::env::var("SERIATIM_TEST_DATA").expect("SERIATIM_TEST_DATA is not set: see CONTRIBUTING.md");
     format!("{data}/bitcoin-block-574200.raw")

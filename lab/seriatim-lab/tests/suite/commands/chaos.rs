@@ -1,4 +1,4 @@
-//! Faults from the command line: seeds are reproducible, real processes survive, and runs leave reports.
+//! End-to-end tests of `seriatim chaos`: seeds are reproducible, real processes survive faults, and runs write reports.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -12,17 +12,18 @@ use serde_json::Value;
 use super::program::{path, seriatim};
 use super::skipped::skipped;
 
-/// Default time of real processes under faults, in seconds; the variable sets another one.
+/// The default duration of the fault test with real processes, in seconds. `SERIATIM_CHAOS_SECONDS` overrides it.
 const SECONDS: usize = 30;
 const SECONDS_VARIABLE: &str = "SERIATIM_CHAOS_SECONDS";
 const CLIENTS: &str = "24";
 
-/// A run of at least this many seconds has to reach all of the following minimums; a shorter one proportionally less.
+/// A run of at least this many seconds must reach `FAULTS_MIN`, `FAULT_KINDS_MIN` and `OPERATIONS_MIN`. For shorter
+/// runs, the minimums are scaled down.
 const LONG_SECONDS: usize = 240;
 const FAULTS_MIN: usize = 40;
 const KINDS_MIN: usize = 8;
 const OPERATIONS_MIN: usize = 50_000;
-/// Only for long runs: a short one may not have drawn any.
+/// The minimum number of power cuts in a long run. Short runs are exempt, because they may not draw any.
 const POWER_CUTS_MIN: usize = 8;
 
 #[test]
@@ -38,7 +39,8 @@ fn a_seed_gives_the_same_one_line_report_every_time() {
     assert_eq!(first, simulate());
     assert_eq!(first["verdict"], "sound");
     assert!(first["trace_hash"].as_str().unwrap().len() == 64 && first["faults"].as_u64().unwrap() > 2);
-    // faults may stop the cluster for most of so short a run, and any change to the nodes draws other faults
+    // The thresholds are low: faults may stall the cluster for most of this short run, and any change to the node's
+    // code changes which faults are drawn.
     assert!(first["simulated_seconds"].as_f64().unwrap() > 6.0 && first["operations"].as_u64().unwrap() > 10);
 }
 
@@ -108,12 +110,12 @@ fn skipped_faults(report: &Value) -> Vec<&str> {
     skipped.iter().map(|fault| fault.as_str().unwrap().lines().next().unwrap()).collect()
 }
 
-/// The part of a long run's minimum that a run of this many seconds has to reach.
+/// Scales a long run's `minimum` down to a run of the given duration.
 fn share(minimum: usize, seconds: usize) -> usize {
     minimum * seconds.min(LONG_SECONDS) / LONG_SECONDS
 }
 
-/// Checks that find nothing prove little unless enough has happened.
+/// Asserts that the run had enough faults and operations for the absence of violations to be meaningful.
 fn assert_enough_was_done(report: &Value, seconds: usize) {
     let faults: Vec<&str> =
         report["faults"].as_array().unwrap().iter().map(|fault| fault["name"].as_str().unwrap()).collect();
@@ -141,7 +143,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     let out = directory.path().join("run");
     let seconds = env::var(SECONDS_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
     let (out, duration) = (out.to_str().unwrap(), format!("{seconds}s"));
-    // a slow machine continues for longer, until it has as many operations
+    // on a slow machine, the run continues until it reaches this number of operations
     let operations = share(OPERATIONS_MIN, seconds).to_string();
     let arguments = ["chaos", "run", "--seed", "5", "--duration", &duration, "--operations", &operations];
     let output = seriatim(&[&arguments[..], &["--clients", CLIENTS, "--out", out, "--json"]].concat());
@@ -174,7 +176,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
         let events = u64::try_from(history.lines().count()).unwrap();
         assert_eq!(Some(events), totals["operations"].as_u64().map(|operations| 2 * operations), "{file}");
     }
-    // the registers' history, with values
+    // the register workload has a separate history, which includes the values
     let registers = std::fs::read_to_string(format!("{out}/registers.edn")).unwrap();
     assert!(registers.lines().count() > 20 && registers.contains(":f :cas"), "{registers}");
     let again = seriatim(&["chaos", "report", out]);
@@ -234,7 +236,7 @@ fn assert_passes_unless_too_slow(output: &Output) {
     assert!(output.status.success() || was_too_slow, "{open:#?}\n{errors}");
 }
 
-/// Processes with this text in their command line.
+/// Returns the ids of the processes whose command line contains `text`.
 fn processes(of: &str) -> Vec<String> {
     let named = |pid: &String| {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -268,14 +270,14 @@ fn a_killed_runner_leaves_no_processes_or_mounts() {
         !log.iter().any(|line| line.starts_with("network: loopback")),
         "this test needs namespaces: {log:#?}"
     );
-    // a stopped process cannot notice the end of its runner
+    // suspend one process, so that it cannot notice that the runner has exited
     assert!(Command::new("kill").args(["-STOP", &ours[0]]).status().unwrap().success());
     runner.kill().unwrap();
     runner.wait().unwrap();
     while !processes(out).is_empty() {
         sleep(Duration::from_millis(50));
     }
-    // the next run unmounts the file systems of this one
+    // the next run unmounts the file systems that the killed run left behind
     let next = format!("{out}/next");
     let options = "chaos run --duration 1s --faults transfer-leader --json --out";
     let output = seriatim(&options.split(' ').chain([next.as_str()]).collect::<Vec<_>>());

@@ -1,4 +1,5 @@
-//! `chaos check` passes healthy clusters, names what a rollback or a fork has lost, and never passes what it could not check.
+//! Tests that `chaos check` passes healthy clusters, identifies the transactions lost in a rollback or fork, and never
+//! passes a cluster that it could not fully check.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -80,7 +81,7 @@ impl RunningCheck {
         self.report()["verdicts"].as_array().unwrap().iter().find(|it| it["label"] == label).expect(label).clone()
     }
 
-    /// Whether the ledger has the transaction that the first violation of this property names.
+    /// Returns whether `ledger` contains the transaction identified by the first violation of the property `label`.
     async fn names_a_transaction_of(&self, label: &str, ledger: &Client) -> bool {
         let verdict = self.verdict(label);
         let id: ledger::TransactionId =
@@ -120,7 +121,7 @@ async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
     await_traffic(&cluster.client(), 200).await;
     let leader = cluster.leader().await;
     cluster.stop_node(leader).await;
-    // Progress lines are many status polls apart.
+    // Wait for a progress line, so that the check has polled the nodes' status many times.
     assert!(check.read_line().await);
     await_traffic(&cluster.client(), 1_000).await;
     cluster.start_node(leader).await;

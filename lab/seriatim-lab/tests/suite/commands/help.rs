@@ -1,4 +1,4 @@
-//! `seriatim help` reaches the commands of the test harness.
+//! Tests that `seriatim help` covers the commands of the test harness.
 
 use super::program::seriatim;
 

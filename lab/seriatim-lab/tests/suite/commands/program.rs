@@ -1,9 +1,9 @@
-//! Runs the program `seriatim`, which finds the laboratory next to itself.
+//! Runs the `seriatim` binary, which finds `seriatim-lab` in its own directory.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-/// Cargo puts programs next to the directory of the tests.
+/// Returns the path of the `seriatim` binary, which Cargo puts one directory above the test executables.
 pub(crate) fn path() -> PathBuf {
     let own = std::env::current_exe().unwrap();
     let product = own.ancestors().nth(2).unwrap().join("seriatim");
