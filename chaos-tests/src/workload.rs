@@ -17,12 +17,12 @@ pub use market::WorkloadMarket;
 pub(crate) use swaps::SwapTraders;
 pub use trade::TradeKind;
 
-/// The members of a submission in the form that the client library takes.
+/// Converts the transactions of a submission to the client library's type.
 pub(crate) fn signed(members: &[Transaction]) -> Vec<SignedTransaction> {
     decoded(&members.iter().map(|member| Bytes::from(member.encode())).collect::<Vec<_>>())
 }
 
-/// Like [`signed`], from encoded transactions.
+/// Decodes encoded transactions into the client library's type.
 ///
 /// # Panics
 /// If the bytes are not canonical.

@@ -1,4 +1,4 @@
-//! Clients: they trade, race each other for positions, give up too early, and retry with the same bytes.
+//! Simulated clients, which trade, compete for positions, time out early and retry with the same bytes.
 
 mod probes;
 
@@ -37,7 +37,7 @@ const HOLDINGS_MAX: usize = 10_000;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Share of clients that use the client library, in thousandths.
 const LIBRARY_PER_MILLE: u32 = 400;
-/// Share of these that submit everything over one stream, in thousandths.
+/// Share of the library's clients that submit everything over one stream, in thousandths.
 const STREAMS_PER_MILLE: u32 = 500;
 /// Deadline of the library's calls.
 const LIBRARY_DEADLINE: Duration = Duration::from_secs(3);
@@ -51,7 +51,7 @@ enum Library {
     Stream(Submitter),
 }
 
-/// One client. Clones are the same client.
+/// A simulated client. Clones act as the same client.
 #[derive(Debug, Clone)]
 pub struct SimClient {
     number: u64,
@@ -67,7 +67,7 @@ pub struct SimClient {
 }
 
 impl SimClient {
-    /// A client that trades on the market.
+    /// Creates a client that trades on `market`.
     #[must_use]
     pub fn new(
         number: u64,
@@ -93,13 +93,13 @@ impl SimClient {
         }
     }
 
-    /// The address from which it calls.
+    /// Returns the client's network address.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// Makes calls until this virtual time.
+    /// Makes random reads and submissions until the virtual time `until`.
     pub async fn run(self, until: Duration) {
         let think_time = Duration::from_millis(1)..=Duration::from_millis(40);
         while self.world.now() < until {
@@ -109,7 +109,7 @@ impl SimClient {
             } else if self.world.chance(10) {
                 self.intrude().await;
             } else {
-                // concurrent submissions share bundles and spend each other's outputs there
+                // Concurrent submissions share bundles, and spend each other's outputs within a bundle.
                 let burst = if self.world.chance(200) { self.world.between(2..=6) } else { 1 };
                 let submissions = (0..burst).flat_map(|_| self.market.draw());
                 join_all(submissions.map(|members| self.submit(members))).await;
@@ -117,7 +117,7 @@ impl SimClient {
         }
     }
 
-    /// Sends a transaction with a forged signature directly to the order, past the gateways.
+    /// Sends a transaction with a forged signature directly to the sequencer, bypassing the gateways.
     async fn intrude(&self) {
         let (world, network, cluster) = (self.world.clone(), self.network.clone(), self.cluster.clone());
         let intruder = Intruder { world, network, cluster, address: self.address.clone() };
@@ -172,10 +172,11 @@ impl SimClient {
         self.world.pick(&self.cluster.nodes()).copied().unwrap_or(1)
     }
 
-    /// One attempt at one node; returns true if every answer is known afterwards.
+    /// Sends a submission to `node` once. Returns whether the outcomes of all its transactions are now known.
     async fn attempt(&self, node: NodeId, ticket: Ticket, members: &[Bytes], time_limit: Duration) -> bool {
         let asked = members.to_vec();
-        // the node gets a little less time than the client waits, so that it sometimes answers "unknown"
+        // The node's deadline is slightly shorter than the client's, so that the node sometimes responds with
+        // "unknown".
         let deadline = Instant::now() + time_limit * 9 / 10;
         let lane = if self.world.chance(50) { Lane::Light } else { Lane::Bulk };
         let submission = |replica: Replica| async move {
@@ -192,7 +193,7 @@ impl SimClient {
         self.history.learn(self.number, ticket, &answers.iter().map(reported).collect::<Vec<_>>())
     }
 
-    /// Calls a node over the network; `None` if no answer arrives.
+    /// Calls a node over the simulated network. Returns `None` if no response arrives.
     async fn ask<T, F>(
         &self,
         node: NodeId,
@@ -275,8 +276,9 @@ impl SimClient {
         }
     }
 
-    /// Submits a new transaction at every running node, and expects an outcome. If log time is ahead of the client's clock, the
-    /// transaction may already be too old to have an outcome; then a newer one follows.
+    /// Submits a new transaction at every running node, and expects an outcome. If log time is ahead of the client's
+    /// clock, the transaction may already be too old to have an outcome. In that case the client submits a newer
+    /// transaction.
     pub async fn ask_every_node(&self, deadline: Instant) {
         for (node, _) in self.cluster.replicas() {
             self.world.count_checks(Property::Recovery, 1);
@@ -333,7 +335,7 @@ async fn holdings(replica: Replica, party: Party, consistency: Freshness) -> Opt
     Some((held.head, held.outputs.iter().map(|output| output.id).collect()))
 }
 
-/// Replaces the outcome by a wrong one.
+/// Turns a committed outcome into a rejection, and a rejection into a commit.
 fn garble(answer: &mut Decision) {
     if let Decision::Sequenced { record, .. } = answer {
         record.outcome = match record.outcome {

@@ -22,7 +22,7 @@ pub struct NodeClock {
 }
 
 impl NodeClock {
-    /// A clock that is off by up to `skew` and drifts by up to one per cent.
+    /// Creates a clock that is off by up to `skew` and drifts by up to one per cent.
     #[must_use]
     pub fn new(world: &Simulation, skew: Duration) -> Self {
         let skew = u64::try_from(skew.as_millis()).unwrap_or_default();
@@ -40,7 +40,7 @@ impl NodeClock {
         Self { world: world.clone(), drift_per_mille: 0, offset_millis: AtomicI64::new(0), unix_millis_min: 0 }
     }
 
-    /// Makes the clock show this time until it has reached it.
+    /// Makes the clock report `unix_millis_min` until it has advanced beyond that time.
     pub(super) fn not_before(self, unix_millis_min: u64) -> Self {
         Self { unix_millis_min, ..self }
     }

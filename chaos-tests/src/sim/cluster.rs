@@ -59,11 +59,11 @@ pub struct ProverKey {
 /// A prover's behaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProverBehaviour {
-    /// It judges what the nodes report.
+    /// The prover checks the batches that the nodes report.
     Honest,
-    /// It is honest, but an attacker falsifies what it receives from every node.
+    /// The prover is honest, but an attacker falsifies the responses that it receives from every node.
     Deceived,
-    /// It signs falsehoods.
+    /// The prover is Byzantine and signs false attestations.
     Lying,
 }
 
@@ -78,11 +78,11 @@ pub struct ClusterOptions {
     pub clock_skew: Duration,
     /// Size in bytes at which the log is compacted.
     pub log_bytes_max: u64,
-    /// How much a replica gathers in memory before it flushes.
+    /// The amount of changes that a replica buffers in memory before it flushes them.
     pub flush_size: FlushSize,
     /// Time between two heartbeats.
     pub heartbeat: Duration,
-    /// If set, nodes use the production timers for this round-trip time instead.
+    /// If set, nodes use the production timers for this round-trip time instead of timers derived from `heartbeat`.
     pub rtt_max: Option<Duration>,
     /// The preferred leaders of every node.
     pub preferred_leaders: Vec<NodeId>,
@@ -92,23 +92,23 @@ pub struct ClusterOptions {
     pub bundles_in_flight_max: usize,
     /// The provers in the configuration.
     pub provers: Vec<ProverKey>,
-    /// How long history is kept, in milliseconds; `None` for ever.
+    /// The history retention period, in milliseconds. `None` disables pruning.
     pub keep_history_ms: Option<u64>,
-    /// The protocol's version at the beginning.
+    /// The initial protocol version.
     pub protocol: Protocol,
-    /// How the first validator lies, if it does.
+    /// The Byzantine behaviour of the first validator, or `None` if it is honest.
     pub lie: Option<ValidatorLie>,
     /// How many certificates a bundle needs.
     pub certificates: u16,
     /// When governors are appointed, if ever.
     pub appointment: Option<Appointment>,
-    /// The keys that a thief has.
+    /// The keys that an attacker has stolen.
     pub stolen: Vec<StolenKey>,
-    /// A bug planted in the simulated environment, to test the checks.
+    /// A bug injected into the simulated environment, to test that the checks detect it.
     pub bug: Option<PlantedBug>,
 }
 
-/// The cluster. Clones share it.
+/// A handle to a simulated cluster. Clones share the same cluster.
 #[derive(Debug, Clone)]
 pub struct SimCluster(Arc<SimClusterInner>);
 
@@ -123,21 +123,21 @@ struct SimClusterInner {
     validators: Vec<ValidatorMachine>,
     stopped: Mutex<BTreeMap<NodeId, String>>,
     strays: Strays,
-    /// Nodes in service, and below it the spares that never were.
+    /// The nodes that are currently in service.
     serving: Mutex<BTreeSet<NodeId>>,
     spare: Mutex<Vec<NodeId>>,
-    /// Set while a node is being replaced: only one at a time.
+    /// Set while a node is being replaced. Only one replacement runs at a time.
     replacing: AtomicBool,
-    /// The last node whose removal was asked for.
+    /// The node whose removal was requested most recently.
     leaving: Mutex<Option<NodeId>>,
     governors: Option<Governors>,
-    /// Set once a leader has ordered members that the governors have not signed.
+    /// Set once a leader has sequenced a membership change that the governors have not signed.
     has_unsigned_members: AtomicBool,
-    /// How long a node takes to tell another its status.
+    /// The time that a node takes to respond to a peer's status request.
     status_delay: Mutex<Duration>,
 }
 
-/// A node's machine: what outlives the process, and the process itself.
+/// A node's simulated machine, with the node's process and the state that survives a restart.
 #[derive(Debug)]
 struct NodeHost {
     address: Mutex<Address>,
@@ -149,15 +149,16 @@ struct NodeHost {
 
 #[derive(Debug, Default)]
 struct SimNodeProcess {
-    /// Counts starts, to tell the end of an earlier process from that of the current one.
+    /// The number of starts so far, which distinguishes the exit of an earlier process from that of the current
+    /// process.
     life: u64,
     group: Option<TaskGroup>,
     replica: Option<Replica>,
     api: Option<Api>,
     integrity: Option<Integrity>,
-    /// Whether its state was changed on purpose.
+    /// Whether the simulation has deliberately altered the node's state.
     is_diverged: bool,
-    /// The `--accept-state` of its starts.
+    /// The value of `--accept-state` with which the node starts.
     accepted_state: Option<ledger::Hash>,
 }
 
@@ -221,13 +222,13 @@ impl SimCluster {
         self.0.identity
     }
 
-    /// The numbers of the nodes in service.
+    /// Returns the ids of the nodes in service.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
         lock(&self.0.serving).iter().copied().collect()
     }
 
-    /// The numbers of all nodes, in service or not.
+    /// Returns the ids of all nodes, whether or not they are in service.
     #[must_use]
     pub fn machines(&self) -> Vec<NodeId> {
         self.0.nodes.keys().copied().collect()
@@ -249,12 +250,12 @@ impl SimCluster {
         self.0.options.bug
     }
 
-    /// The keys that a thief has.
+    /// Returns the keys that the attacker has stolen.
     pub(super) fn stolen(&self) -> &[StolenKey] {
         &self.0.options.stolen
     }
 
-    /// What the replicas have applied.
+    /// Returns the record of the batches that the replicas have applied.
     pub(super) fn observations(&self) -> &Observations {
         &self.0.observations
     }
@@ -269,12 +270,12 @@ impl SimCluster {
         lock(&self.machine(id).address).clone()
     }
 
-    /// The addresses at which a node may ever be: more than there are nodes.
+    /// Returns every address that a node can have, including the spare addresses.
     pub(super) fn node_addresses(&self) -> Vec<Address> {
         (1..=self.0.options.nodes + SPARES + SPARE_ADDRESSES).map(first_address).collect()
     }
 
-    /// Gives a node that does not run another address, for its next start.
+    /// Assigns a stopped node a new address for its next start.
     pub(super) fn relocate(&self, id: NodeId, address: Address) {
         assert!(self.group(id).is_none(), "a process keeps its address");
         *lock(&self.machine(id).address) = address;
@@ -292,7 +293,7 @@ impl SimCluster {
         self.replica(id).map(|(_, replica)| replica)
     }
 
-    /// How often a node has started.
+    /// Returns the number of times that a node has started.
     #[must_use]
     pub fn life(&self, id: NodeId) -> u64 {
         self.machine(id).process().life
@@ -339,7 +340,7 @@ impl SimCluster {
         process.group.clone().zip(process.api.clone())
     }
 
-    /// What a node knows about its disk, while it runs or repairs its tables.
+    /// Returns a node's record of disk corruption, which is available while the node runs or repairs its tables.
     #[must_use]
     pub fn integrity(&self, id: NodeId) -> Option<Integrity> {
         self.machine(id).process().integrity.clone()
@@ -375,7 +376,8 @@ impl SimCluster {
         self.0.options.keep_history_ms.is_some()
     }
 
-    /// Submissions with an unknown outcome that can still be found out: those that expired before the kept history cannot.
+    /// Returns the submissions whose outcome is unknown but can still be resolved. This excludes submissions that
+    /// expired before the start of the retained history.
     #[must_use]
     pub fn unresolved(&self, history: &Recorder) -> Vec<(Ticket, Vec<Bytes>)> {
         let unknown = history.unknown();
@@ -383,7 +385,7 @@ impl SimCluster {
         unknown.into_iter().filter(|(_, members)| !expired_by(members, forgotten)).collect()
     }
 
-    /// Whether a submission expired before the kept history begins.
+    /// Whether a submission expired before the start of the retained history.
     #[must_use]
     pub fn is_forgotten(&self, members: &[Bytes]) -> bool {
         expired_by(members, self.forgotten_until())
@@ -394,7 +396,7 @@ impl SimCluster {
         until.unwrap_or(LogTime::ZERO)
     }
 
-    /// The nodes that believe to be leader. There can be several.
+    /// Returns the nodes that consider themselves the leader. There can be several.
     #[must_use]
     pub fn leaders(&self) -> Vec<NodeId> {
         let leads = |replica: &Replica| replica.sequencer().status().role == RaftRole::Leader;
@@ -420,7 +422,7 @@ impl SimCluster {
         (0..self.validators()).for_each(|number| self.start_validator(number));
     }
 
-    /// Ends every node and validator, for good.
+    /// Stops every node and validator permanently.
     pub fn end(&self) {
         self.0.strays.end_all();
         for id in self.nodes() {

@@ -1,4 +1,4 @@
-//! Validators that answer late.
+//! Delays the responses of simulated validators.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::dice::lock;
 use crate::sim::world::Simulation;
 
-/// The delay of each answer. Clones share it.
+/// The range from which the delay of each response is drawn. Clones share the range.
 #[derive(Debug, Clone)]
 pub(super) struct ResponseDelay {
     world: Simulation,
@@ -37,7 +37,7 @@ impl ResponseDelay {
     }
 }
 
-/// A service that delays its answers.
+/// A service that delays its responses.
 #[derive(Clone)]
 pub(super) struct DelayedService {
     pub(super) service: Arc<dyn Service>,

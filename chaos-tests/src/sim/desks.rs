@@ -4,12 +4,12 @@
 //! orders ─► callers ─► desks, the wallet ─► venue (a cluster, and those that are restored from it) ─► books
 //!              └─ answers ─► checks ◄──────────────────── what the books say at that moment ◄───────────┘
 //! ```
-//! Alice's firm has two desks and a wallet, and also holds the key of the bank that issues everything, so its desks
-//! swap between these two in one transaction. Bob's firm has one desk.
-//! Each is the production engine with the SDK and its strategies. The books are a naive model: they know a firm's order by the
-//! number in its reference, and have no journal, no pruning and no rule for text.
+//! Alice's firm has two desks and a wallet. It also holds the key of the bank that issues all assets, so its desks can
+//! swap between Alice and the bank in one transaction. Bob's firm has one desk. Each desk runs the production engine
+//! with the SDK and its strategies. `Books` is a naive reference model, which identifies a firm's order by the number
+//! in its reference and has no journal, pruning or text normalisation.
 //!
-//! Deliberately absent: HTTP, tokens, and the page.
+//! HTTP, tokens and the web UI are deliberately not simulated.
 
 mod orders;
 mod books;

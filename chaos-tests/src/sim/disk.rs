@@ -1,7 +1,8 @@
-//! Disks in memory that know what was synced: after a power cut, that is still there, with a prefix of the later writes.
+//! In-memory disks that track which writes are synced. A power cut preserves the synced writes and a prefix of the
+//! later writes.
 //!
-//! A [`SimDisk`] outlives its node's process. Opening it returns engines for one life of the node. A power cut ends that life:
-//! engines that are still in use then return [`StorageFault::Stopped`].
+//! A [`SimDisk`] outlives its node's process. Opening it returns engines that are valid until the next power cut, after
+//! which they return [`StorageFault::Stopped`].
 
 mod log;
 mod kv;
@@ -23,7 +24,7 @@ use crate::dice::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// The size that every item of a scrub pass claims, so that a pass takes some virtual time.
+/// The size that every scrub item reports, so that scrubbing takes some virtual time.
 const SCRUBBED_BYTES: u64 = 1 << 20;
 
 /// One node's storage. Clones are the same disk.
@@ -35,10 +36,10 @@ pub struct SimDisk {
     kv: KvMedium,
 }
 
-/// The kind of write at which a power cut is interesting.
+/// The kind of unsynced write during which a power cut is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// The next write, whatever it holds.
+    /// The next write of any kind.
     AnyWrite,
     /// The next write of a Raft vote.
     Vote,
@@ -73,21 +74,21 @@ struct DiskConditionsState {
     full: Option<DiskFull>,
     /// Whether a write or sync has failed since the node started: every later write fails too.
     poisoned: bool,
-    /// Survives restarts: damaged data stays damaged.
+    /// Set if the log is corrupt. Survives restarts.
     damage: Option<LogCorruption>,
 }
 
 /// The disk is full.
 #[derive(Debug, Clone, Copy)]
 struct DiskFull {
-    /// Whether a write has already failed because of it.
+    /// Whether a write has already failed because the disk is full.
     was_hit: bool,
 }
 
 /// Some reads of the log fail with a wrong checksum.
 #[derive(Debug, Clone, Copy)]
 struct LogCorruption {
-    /// Whether a read has already failed because of it.
+    /// Whether a read has already failed because of the corruption.
     was_hit: bool,
 }
 
@@ -114,8 +115,8 @@ impl DiskConditions {
         std::mem::replace(&mut self.state().sync, sync.clone()) != sync
     }
 
-    /// Makes the disk fail after this many more writes, until its node restarts. A disk that has already failed stays so until
-    /// then.
+    /// Makes the disk fail after `operations` more writes, until its node restarts. Has no effect on a disk that has
+    /// already failed.
     pub fn fail_after(&self, operations: u64) {
         let mut conditions = self.state();
         if conditions.fails_after != Some(0) {
@@ -196,7 +197,7 @@ impl DiskConditions {
         Err(refused(disk, io::ErrorKind::StorageFull))
     }
 
-    /// Fails if this sync is the one that was to fail.
+    /// Returns an error if a sync failure is scheduled for `part`.
     fn check_sync(&self, disk: &str, part: DiskPart) -> Result<(), StorageFault> {
         let mut conditions = self.state();
         if conditions.sync_fails != Some(part) {
@@ -223,13 +224,13 @@ impl SimDisk {
         Self { world: world.clone(), name: name.to_owned(), log, kv }
     }
 
-    /// The disk's faults and speed, to change them.
+    /// Returns the handle that controls the disk's faults and speed.
     #[must_use]
     pub fn conditions(&self) -> &DiskConditions {
         self.log.conditions()
     }
 
-    /// Repairs transient faults and returns the engines for a new life of the node.
+    /// Clears transient faults and returns the storage engines for a new node process.
     #[must_use]
     pub fn open(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvStore>) {
         self.conditions().repair();
@@ -243,7 +244,7 @@ impl SimDisk {
         (self.log.open(), Arc::new(self.kv.clone()))
     }
 
-    /// Corrupts the log for good: some of its reads fail.
+    /// Corrupts the log permanently, so that some reads fail.
     pub fn corrupt_log(&self) {
         self.conditions().state().damage = Some(LogCorruption { was_hit: false });
     }
@@ -259,7 +260,7 @@ impl SimDisk {
         self.kv.corruptions()
     }
 
-    /// Whether the log or the live tables are corrupt.
+    /// Whether the log or the current tables are corrupt.
     #[must_use]
     pub fn is_corrupt(&self) -> bool {
         self.has_corrupt_log() || self.kv.is_corrupt()
@@ -289,7 +290,7 @@ impl SimDisk {
         self.kv.roll_back();
     }
 
-    /// A working disk with what is durable on this one, like a snapshot of its machine.
+    /// Returns a new disk with this disk's durable content, like a snapshot of its machine.
     #[must_use]
     pub fn copy(&self, name: &str) -> Self {
         let copy = Self::new(&self.world, name, None);
@@ -309,7 +310,7 @@ impl SimDisk {
         self.log.end()
     }
 
-    /// Whether such a write is not synced yet: the best moment to cut the power.
+    /// Whether the disk has an unsynced write of the kind that `crash_point` selects.
     #[must_use]
     pub fn has_unsynced(&self, moment: Moment) -> bool {
         match moment {
@@ -319,7 +320,7 @@ impl SimDisk {
         }
     }
 
-    /// Cuts the power: synced data stays, and of the later writes a prefix of random length.
+    /// Simulates a power cut. Synced data survives, along with a random prefix of the unsynced writes.
     pub fn cut_power(&self) {
         let log = self.log.cut_power();
         let kv = self.kv.cut_power();

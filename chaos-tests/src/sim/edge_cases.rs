@@ -22,7 +22,7 @@ use crate::workload::{EdgeCase, EdgeClient, Unfinished};
 
 /// Distinguishes this module's random stream from the others of the same seed.
 const STREAM: u64 = u64::from_be_bytes(*b"extremes");
-/// The client's number in the history.
+/// The edge-case client's id in the recorded history.
 const CLIENT: u64 = 101;
 /// The share of ledgers with provers or pruning that get the client, in thousandths.
 const CLIENT_PER_MILLE: u32 = 600;
@@ -32,10 +32,10 @@ const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(100)..=Durati
 /// How long a slow prover runs between two pauses.
 const TIME_SLICE: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(200);
 const THROTTLING_PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(900);
-/// The upper end exceeds the shortest retention period.
+/// The range of a slow prover's occasional long pauses. The upper end exceeds the shortest retention period.
 const LONG_PAUSE: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(15);
 
-/// The conditions of one seed.
+/// The edge conditions that were drawn for one seed.
 #[derive(Debug)]
 pub(super) struct EdgeConditions {
     dice: Dice,

@@ -111,7 +111,8 @@ pub enum SimFault {
 }
 
 impl SimFault {
-    /// Whether a settlement day can have it: its model knows no lost instructions, no restore, and one period of history.
+    /// Whether the settlement day simulation supports this fault. Its model assumes no lost instructions, no restores
+    /// and a fixed retention period.
     #[must_use]
     pub const fn suits_a_day(self) -> bool {
         !matches!(
@@ -120,7 +121,7 @@ impl SimFault {
         )
     }
 
-    /// Whether it happens only in simulations with desks.
+    /// Whether this fault occurs only in simulations with desks.
     #[must_use]
     pub const fn affects_desks(self) -> bool {
         matches!(
@@ -136,18 +137,18 @@ impl SimFault {
         )
     }
 
-    /// Whether it happens only in simulations with an archive.
+    /// Whether this fault occurs only in simulations with an archive.
     #[must_use]
     pub const fn needs_archive(self) -> bool {
         matches!(self, Self::ReplaceProverKey | Self::EraseProver | Self::InterruptArchive)
     }
 
-    /// Whether it needs neither desks nor an archive.
+    /// Whether this fault needs neither desks nor an archive.
     pub(super) const fn suits_any_cluster(self) -> bool {
         !self.affects_desks() && !self.needs_archive()
     }
 
-    /// Whether it affects provers.
+    /// Whether this fault affects provers.
     pub(super) const fn affects_provers(self) -> bool {
         matches!(self, Self::CrashProver | Self::StallProver)
     }

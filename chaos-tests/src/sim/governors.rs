@@ -1,4 +1,4 @@
-//! The people who govern a simulated ledger, their keys, and which seeds have them.
+//! The governors of a simulated ledger, and the choice of which seeds have governors.
 
 use std::sync::{Arc, Mutex};
 
@@ -16,11 +16,12 @@ use crate::sim::liars::ValidatorLie;
 use crate::sim::options::SimulationOptions;
 use crate::sim::thief::StolenKey;
 
-/// Share of the seeds with the newest protocol that have governors without being asked to, in thousandths.
+/// Share of eligible seeds that have governors even if the options do not request them, in thousandths.
 const GOVERNED_PER_MILLE: u32 = 200;
-/// Makes the numbers that decide about governors differ from all others of a seed.
+/// Combined with the seed to give decisions about governors their own random stream.
 const DICE_MASK: u64 = u64::from_be_bytes(*b"governor");
-/// Number of people who may be governors, of those who are at one time, and of those who have to sign.
+/// The number of keys that can become governors. `APPOINTED_GOVERNORS` of them govern at a time, and
+/// `SIGNATURES_REQUIRED` must sign.
 const CANDIDATES: usize = 5;
 const APPOINTED: usize = 3;
 const REQUIRED: u16 = 2;
@@ -31,14 +32,14 @@ pub(super) const ABSENT_NODE: NodeId = 60;
 /// When the first governors are appointed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Appointment {
-    /// Before the first call of a client.
+    /// The governors are appointed before the first client request.
     AtStart,
-    /// Under faults and load.
+    /// The governors are appointed during the run, under faults and load.
     Later,
 }
 
-/// Gives some clusters governors and a thief. It draws from numbers of its own, and leaves alone the seeds that look for a planted
-/// bug or run given faults, so that all these are what they would be without governors.
+/// Adds governors and an attacker to some clusters. It uses a separate random stream, and does not pick seeds that have
+/// an injected bug or a given list of faults, so that those runs are unaffected.
 pub(super) fn draw(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
     let dice = Dice::new(options.seed ^ DICE_MASK);
     let is_planted = options.bug.is_some() || Flaw::ALL.iter().copied().any(is_planted);
@@ -56,7 +57,7 @@ pub(super) fn draw(options: &SimulationOptions, mut cluster: ClusterOptions) -> 
     cluster.appointment = is_governed.then_some(if is_later { Appointment::Later } else { Appointment::AtStart });
     cluster.protocol = Protocol::NEWEST;
     cluster.validators = cluster.validators.max(2);
-    // a validator's key alone steals only where one certificate is enough
+    // A stolen validator key is enough to steal funds only if one certificate is required.
     cluster.certificates = if is_governed || !has(StolenKey::Validator) { 2 } else { 1 };
     cluster.lie = has(StolenKey::Validator).then_some(ValidatorLie::ApproveAll);
     cluster.provers.retain(|prover| prover.behaviour != ProverBehaviour::Lying);
@@ -66,27 +67,27 @@ pub(super) fn draw(options: &SimulationOptions, mut cluster: ClusterOptions) -> 
     }
     if has(StolenKey::Prover) {
         cluster.provers.push(prover(ProverBehaviour::Lying));
-        // finding a liar takes a replay from the first batch
+        // Detecting a Byzantine prover requires a replay from the first batch.
         cluster.keep_history_ms = None;
     }
     cluster
 }
 
-/// A change of nothing, for the ledger as it is.
+/// Prepares an empty change against the ledger's current governed settings.
 pub(super) fn prepare(status: &GovernanceStatus) -> GovernedChange {
     GovernedChange::prepare(status, status.head.log_time)
 }
 
-/// All who may govern the ledger. Clones are the same people.
+/// The keys of all potential governors. Clones share the record of signed changes.
 #[derive(Debug, Clone)]
 pub(super) struct Governors {
     pub(super) dice: Dice,
-    /// The first ones are appointed first.
+    /// The candidates' signing keys, starting with the initial governors.
     pub(super) keys: Vec<SigningKey>,
-    /// The key of a prover that never runs, and that of [`ABSENT_NODE`].
+    /// The public key of a prover that never runs.
     pub(super) absent_prover: Party,
     pub(super) absent_node: Party,
-    /// Everything that they have signed. It is no secret.
+    /// Every change that the governors have signed. Signed changes are public.
     signed: Arc<Mutex<Vec<SignedChange>>>,
 }
 
@@ -102,7 +103,7 @@ impl Governors {
         Quorum::new(REQUIRED, self.keys.iter().take(APPOINTED).map(SigningKey::party))
     }
 
-    /// Has just enough of the governors before and after a change sign it.
+    /// Signs a change with just enough keys to satisfy both the old and the new governor quorum.
     pub(super) fn sign(&self, change: GovernedChange) -> SignedChange {
         let quorums = [change.before.governors.clone(), change.after.governors.clone()];
         let mut signed = change.unsigned();
@@ -117,7 +118,7 @@ impl Governors {
         signed
     }
 
-    /// One of the changes that they have signed, more often a recent one.
+    /// Picks a random change that the governors have signed, preferring recent changes.
     pub(super) fn some_signed(&self) -> Option<SignedChange> {
         let signed = lock(&self.signed);
         let older = if self.dice.chance(600) { signed.len().saturating_sub(3) } else { 0 };

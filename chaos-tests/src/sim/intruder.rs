@@ -1,4 +1,5 @@
-//! An attacker on the network, not a member: asks the leader to order a transaction that no validator has certified.
+//! An attacker on the network that is not a cluster member. It asks the leader to sequence a transaction that no
+//! validator has certified.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 use crate::sim::world::Simulation;
 
-/// How long it waits for an answer.
+/// How long the attacker waits for a response.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// An outsider that knows the protocol and every public key.
@@ -39,13 +40,14 @@ impl Intruder {
         let forged = passed(digest, configuration.validators.epoch).certify(&key);
         let in_the_name_of = |validator| ledger::certificate::Certificate { validator, ..forged.clone() };
         let certificates = configuration.validators.keys.into_iter().map(in_the_name_of).collect();
-        // the answer does not matter: the checks show whether the transaction took effect
+        // The response is ignored, because the checks detect whether the transaction took effect.
         self.forward(node, &ForwardRequest::Bundle(CertifiedBundle { bundle, certificates })).await;
     }
 
-    /// Asks a node to order something, as a member would. Returns whether it is known to be in the order.
+    /// Asks a node to sequence `request`, as a member would. Returns whether the node confirmed that the request is in
+    /// the log.
     pub(super) async fn forward(&self, node: NodeId, request: &ForwardRequest) -> bool {
-        // it has overheard a member's envelope, and sends its own message in it
+        // The attacker reuses an intercepted member's envelope for its own message.
         let overheard = self.cluster.replicas().into_iter().find(|(id, _)| *id != node);
         let envelope = overheard.map(|(_, member)| member.peers().seal(node, &[])).unwrap_or_default();
         let request = [envelope, request.encode()].concat().into();
@@ -65,7 +67,7 @@ pub(super) fn bundle_of(transaction: &Transaction, stamp: Sequence) -> Option<(V
     Some((bundle, digest))
 }
 
-/// The statement that the only transaction of a bundle keeps the rules.
+/// Returns the statement that a bundle's only transaction passed stateless validation.
 pub(super) fn passed(bundle: BundleDigest, epoch: u64) -> Attested {
     Attested { bundle, verdicts: VerdictBitmap::of(&[true]), epoch }
 }

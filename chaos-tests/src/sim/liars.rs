@@ -1,4 +1,4 @@
-//! Validators and provers that sign falsehoods.
+//! Byzantine validators and provers, which sign false results.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use validator::message::ValidateReply;
 use crate::dice::Dice;
 use crate::sim::bugs::PlantedBug;
 
-/// The way in which a validator lies.
+/// The way in which a Byzantine validator falsifies its verdicts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ValidatorLie {
-    /// It passes every transaction.
+    /// The validator approves every transaction.
     ApproveAll,
-    /// It gives each transaction the verdict on the previous one.
+    /// The validator gives each transaction the verdict of the previous transaction.
     Shift,
 }
 
@@ -38,7 +38,7 @@ impl ValidatorLie {
     }
 }
 
-/// A validator that checks correctly and then signs other verdicts.
+/// A validator that validates correctly and then signs falsified verdicts.
 #[derive(Clone)]
 pub(super) struct LyingValidator {
     pub(super) service: ValidatorService,
@@ -75,21 +75,22 @@ impl Service for LyingValidator {
     }
 }
 
-/// Time between two lies.
+/// The interval between two forged attestations.
 const LYING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A prover that judges nothing. It copies an honest prover's attestation, falsifies a part of it, and signs it with its own
-/// key and as a part of its own chain, so that the ledger has to keep it.
+/// A Byzantine prover that checks nothing. It copies an honest prover's attestation, falsifies part of it, and signs it
+/// with its own key as part of its own chain, so that the ledger has to accept it.
 pub(super) struct LyingProver {
     pub(super) client: Client,
     pub(super) dice: Dice,
-    /// The prover whose attestations it falsifies.
+    /// The honest prover whose attestations are copied and falsified.
     pub(super) honest: Option<Party>,
     pub(super) key: SigningKey,
 }
 
 impl LyingProver {
-    /// Lies until it is stopped. Reads from the ledger each time which of its attestations were ordered.
+    /// Submits forged attestations until it is stopped. Each round reads from the ledger which of them have been
+    /// sequenced.
     pub(super) async fn run(self) {
         loop {
             sleep(LYING_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Faults: their kinds and their times. Each seed uses only some of the kinds, so that every kind also occurs without others.
+//! Schedules and injects the faults of a simulation. Each seed uses only a subset of the fault kinds, so that every
+//! kind is also tested without some of the others.
 
 mod corruption;
 mod sustained;
@@ -38,26 +39,26 @@ const PAUSE_MIN: u64 = 20;
 /// Longest pause between two faults, in milliseconds; each seed draws its own. Short enough that 2,000 seeds have 60,000
 /// faults with an effect, and long enough that clients make progress.
 const PAUSE_MAX: RangeInclusive<u64> = 350..=1_000;
-/// Relative frequency of a kind; each seed draws one for each of its kinds.
+/// The range from which a seed draws the relative frequency of each of its fault kinds.
 const SHARE: RangeInclusive<u64> = 1..=5;
 /// How long replacing a node may take when no other fault is active.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often an operator looks why a node does not catch up.
+/// The interval at which the simulated operator checks why a node is not catching up.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(6);
 /// How long the cluster tries to make a change of the configuration.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a crash waits for its moment at most, in milliseconds.
+/// The maximum time that a crash waits for its trigger condition, in milliseconds.
 const TRIGGER_WAIT_MILLIS: u64 = 1_500;
-/// Number of times that a node's tasks are polled, all together, before a crash. Most nodes get there within
+/// The range of the total number of task polls after which a node crashes. Most nodes reach that number within
 /// `TRIGGER_WAIT_MILLIS`.
 const TURNS: RangeInclusive<u64> = 1..=3_000;
 
 /// A fault of the schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledFault {
-    /// Its number, from 0; faults that are left out keep theirs.
+    /// The fault's position in the schedule, starting at 0. Skipping a fault does not renumber the others.
     pub number: usize,
-    /// Virtual time at which it began.
+    /// The virtual time at which the fault began.
     pub at: Duration,
     /// The fault to cause.
     pub kind: SimFault,
@@ -66,8 +67,8 @@ pub struct ScheduledFault {
 /// The faults of a run so far.
 pub type FaultSchedule = Arc<Mutex<Vec<ScheduledFault>>>;
 
-/// Causes the faults of one seed. Its random choices are independent of the rest of the simulation, and those of each fault
-/// of the other faults: if one is left out, the others stay the same.
+/// Injects the faults of one seed. The schedule and each individual fault have their own random streams, so skipping
+/// one fault leaves the others unchanged.
 #[derive(Debug, Clone)]
 pub struct SimNemesis {
     world: Simulation,
@@ -77,21 +78,23 @@ pub struct SimNemesis {
     provers: Provers,
     /// All addresses on the network.
     addresses: Vec<Address>,
-    /// The kinds to draw from; each occurs as often as its share.
+    /// The fault kinds to draw from. Each kind is repeated according to its weight.
     kinds: Vec<SimFault>,
     pause_max: u64,
     left_out: BTreeSet<usize>,
     schedule: FaultSchedule,
-    /// What operators are doing.
+    /// The tasks of the simulated operator actions that are in progress.
     operators: TaskGroup,
     /// Virtual time at which faults end.
     until: Duration,
 }
 
-/// How often a jump of the one clock that may be wholly wrong is a far one, in thousandths: up to `FAR_MILLIS`, two days.
+/// Share of jumps that are large, up to `LARGE_JUMP_MILLIS_MAX` (two days), in thousandths. Applies only to the one
+/// clock that may be arbitrarily wrong.
 const FAR_PER_MILLE: u32 = 600;
-/// Largest offset of all other clocks if the ledger prunes its history, in milliseconds. Log time follows these clocks, and
-/// such a ledger makes submissions wait if log time lags behind their clients' clocks by more than 5 s.
+/// The largest clock offset on a ledger that prunes its history, in milliseconds, except for the one clock that may be
+/// arbitrarily wrong. Log time follows these clocks, and such a ledger delays submissions if log time lags behind the
+/// clients' clocks by more than 5 s.
 const OFFSET_MILLIS_MAX: i64 = 7_500;
 const FAR_MILLIS: u64 = 2 * 86_400_000;
 
@@ -109,7 +112,8 @@ impl SimNemesis {
     ) -> Self {
         let dice = world.branch();
         let of_clusters = SimFault::value_variants().iter().copied().filter(|kind| kind.suits_any_cluster());
-        // A seed has one of the two one-way faults. A separate random sequence decides which, so that kept seeds keep their schedules.
+        // A seed uses only one of the two one-way faults. A separate random stream chooses it, so that the schedules of
+        // regression seeds do not change.
         let blocks = Dice::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
         let unused = if blocks { SimFault::CutOneWay } else { SimFault::BlockConnections };
         let mut drawn: Vec<SimFault> =
@@ -158,7 +162,7 @@ impl SimNemesis {
         self.repair().await;
     }
 
-    /// Causes a fault of another nemesis's schedule, in which faults end at `until`. Returns true if it had an effect at once.
+    /// Injects one fault on behalf of another nemesis. Returns whether the fault took effect immediately.
     pub(super) fn cause_one(self, kind: SimFault, dice: Dice, until: Duration) -> bool {
         applies_to(kind, &self.cluster, &self.provers) && Self { dice, until, ..self }.cause(kind)
     }
@@ -181,7 +185,7 @@ impl SimNemesis {
         }
         self.cluster.start_all().await;
         self.provers.start_all().await;
-        // replace nodes with a corrupt log, as an operator does who sees the warning
+        // Replace the nodes that have a corrupt log, as an operator would on seeing the warning.
         for id in self.cluster.nodes().into_iter().filter(|id| self.cluster.disk(*id).has_corrupt_log()) {
             self.await_replacement().await;
             self.cluster.replace(id);
@@ -248,7 +252,7 @@ impl SimNemesis {
             }
             SimFault::BlockConnections => self.for_a_while(self.block_connections().is_some()),
             SimFault::IsolateLeader => self.for_a_while(self.isolate(&self.some_leader())),
-            // not a fault, but it belongs between two of them
+            // Healing does not count as a fault, but is scheduled between faults.
             SimFault::Heal => self.later(|nemesis| nemesis.network.heal()),
             SimFault::ChangeWeather => self.change_conditions(),
             SimFault::ChangeDiskSpeed => self.change_disk_speed(),
@@ -257,7 +261,7 @@ impl SimNemesis {
             SimFault::CrashProver => self.crash_prover(),
             SimFault::StallProver => self.stall_prover(),
             SimFault::TransferLeader => self.later(Self::transfer_leader),
-            // the last spare is reserved for a damaged disk
+            // The last spare is reserved for replacing a node with a corrupt disk.
             SimFault::ReplaceNode => {
                 self.cluster.spares() > 1 && self.some_node().into_iter().any(|id| self.cluster.replace(id))
             }
@@ -285,7 +289,7 @@ impl SimNemesis {
         }
     }
 
-    /// Lets an operator do something in the background, until faults end.
+    /// Runs an operator action in the background until it finishes or the faults end.
     fn operate<F: Future<Output = Option<()>> + Send + 'static>(&self, act: impl FnOnce(Operator) -> F) -> bool {
         let operator = Operator::new(&self.world, self.dice.clone(), &self.network, &self.cluster);
         drop(self.operators.spawn(act(operator)));
@@ -303,7 +307,7 @@ impl SimNemesis {
 
     fn jump_clock(&self) -> bool {
         let Some(id) = self.some_node().pop() else { return false };
-        // only one clock may be wholly wrong: log time follows the majority
+        // Only one clock may be arbitrarily wrong, because log time follows the majority.
         let is_first = self.cluster.nodes().first() == Some(&id);
         let far = is_first && self.dice.chance(FAR_PER_MILLE);
         let range = if far { FAR_MILLIS } else { 10_000 };
@@ -337,14 +341,15 @@ impl SimNemesis {
         is_suspended
     }
 
-    /// A pause that is too short to notice, long enough for an election, or so long that every caller gives up.
+    /// Draws the length of a suspension: too short to notice, long enough for an election, or so long that every caller
+    /// times out.
     fn suspension(&self) -> Duration {
         let ranges = [20..=200, 200..=1_500, 1_500..=4_000];
         let range = self.dice.pick(&ranges).cloned().unwrap_or(20..=200);
         Duration::from_millis(self.dice.between(range))
     }
 
-    /// Does something later, and records it in the trace.
+    /// Runs `action` after `pause`, and records `note` in the trace.
     fn after(&self, pause: Duration, what: String, act: impl FnOnce() + Send + 'static) {
         let world = self.world.clone();
         drop(tokio::spawn(async move {
@@ -398,7 +403,7 @@ impl SimNemesis {
         nodes.iter().fold(false, |any, id| any | self.crash_for(*id, || self.downtime()))
     }
 
-    /// Crashes a node and restarts it later. `downtime` draws only if the node was running.
+    /// Crashes a node and restarts it later. `downtime` is called only if the node was running.
     fn crash_for(&self, id: NodeId, downtime: impl FnOnce() -> Duration) -> bool {
         let crashed = self.cluster.crash(id);
         if crashed {
@@ -468,10 +473,10 @@ impl SimNemesis {
         }));
     }
 
-    /// Provokes two votes in one term. The leader crashes, and the others are split into two halves that see each other only
-    /// through it, so a candidate of each half asks it for the same vote. After the first vote it crashes again, so briefly that
-    /// the second request still arrives in time, and the first half is cut off from it. If it forgot its vote, it would vote
-    /// twice.
+    /// Tries to provoke two votes in one term. The leader crashes, and the other nodes are split into two halves that
+    /// can each reach only the former leader, so a candidate from each half requests its vote. After voting once, that
+    /// node crashes again, so briefly that the second request still arrives in time, and is cut off from the first
+    /// half. A node that had lost its vote would now vote twice.
     fn split_vote(&self) -> bool {
         let Some(voter) = self.some_leader().pop().or_else(|| self.some_node().pop()) else { return false };
         let others = self.cluster.nodes().into_iter().filter(|id| *id != voter);
@@ -492,8 +497,9 @@ impl SimNemesis {
         self.for_a_while(is_cut || crashed)
     }
 
-    /// Cuts the leader off until another node gets a vote. The voter then crashes, and hears the old leader instead of the new one. If
-    /// it forgot its vote, it would let the old leader commit entries that the new one overwrites.
+    /// Isolates the leader until another node receives a vote. The voter then crashes, and reconnects to the old leader
+    /// instead of the new leader. A voter that had lost its vote would let the old leader commit entries that the new
+    /// leader overwrites.
     fn return_old_leader(&self) -> bool {
         let Some(old) = self.some_leader().pop() else { return false };
         let mut others: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != old).collect();
@@ -679,7 +685,7 @@ impl SimNemesis {
 
     fn snapshot(&self) {
         for (group, replica) in self.some_node().into_iter().filter_map(|id| self.cluster.replica(id)) {
-            // a node that is about to end makes no snapshot
+            // A node that is about to stop takes no snapshot.
             let made = group.spawn(async move { replica.sequencer().trigger_snapshot().await.is_ok() });
             self.count_fault_if(made, "a snapshot");
         }
@@ -705,7 +711,7 @@ fn applies_to(fault: SimFault, cluster: &SimCluster, provers: &Provers) -> bool 
     match fault {
         SimFault::SlowValidator | SimFault::CrashValidator | SimFault::ChangeConfiguration => cluster.validators() > 0,
         SimFault::CrashProver | SimFault::StallProver => provers.count() > 0,
-        // on other ledgers, transactions are valid for longer than the shortest history
+        // On ledgers that do not prune, transactions are valid for longer than the minimum retention period.
         SimFault::ChangeHistory => cluster.forgets(),
         _ => fault.suits_any_cluster(),
     }

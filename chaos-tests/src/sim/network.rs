@@ -27,7 +27,7 @@ use crate::dice::lock;
 use crate::impairments::FlowDirection;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// How long an attempt to connect waits for an answer.
+/// How long a connection attempt waits for a response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The conditions on the network.
@@ -52,7 +52,7 @@ impl NetworkConditions {
     }
 }
 
-/// The network. Clones are the same network.
+/// A handle to the simulated network. Clones share the same network.
 #[derive(Debug, Clone)]
 pub struct SimNetwork(Arc<SimNetworkInner>);
 
@@ -60,7 +60,7 @@ pub struct SimNetwork(Arc<SimNetworkInner>);
 struct SimNetworkInner {
     world: Simulation,
     state: Mutex<SimNetworkState>,
-    /// Counts repairs of links, for tasks that wait for one.
+    /// Incremented whenever the links are restored, to wake the tasks that are waiting for a link.
     changes: watch::Sender<u64>,
 }
 
@@ -70,16 +70,16 @@ struct SimNetworkState {
     cuts: BTreeSet<(Address, Address)>,
     /// Pairs in which the first address cannot open or use connections to the second.
     blocked: BTreeSet<(Address, Address)>,
-    /// Addresses that are connected only to their witnesses, whatever heals.
+    /// Addresses that can exchange messages only with the given members, even after the network heals.
     confined: BTreeMap<Address, Witnesses>,
     conditions: NetworkConditions,
-    /// Set when faults are over: a later cut is an error of the simulation.
+    /// Set once the faults have ended. Cutting a link after that is a bug in the simulator.
     is_repaired: bool,
     streams: BTreeMap<u64, stream::SimStream>,
     streams_opened: u64,
     /// Permanent latency and bandwidth, which add to the conditions.
     links: SiteLinks,
-    /// The addresses that are assigned to the sites in turn. Any other is at the first site.
+    /// The addresses that are assigned to the sites in round-robin order. All other addresses are at the first site.
     placed: Vec<Address>,
     shaping: shaping::Shaping,
     link_activities: BTreeMap<u64, LinkActivity>,
@@ -143,12 +143,12 @@ impl SimNetwork {
         Arc::new(Endpoint { network: self.clone(), from, node: Some(node) })
     }
 
-    /// Connects an address only to these witnesses, until its process leaves.
+    /// Restricts an address to exchanging messages with `informed_members`, until its process leaves the network.
     pub(super) fn confine(&self, address: Address, witnesses: Witnesses) {
         self.state().confined.insert(address, witnesses);
     }
 
-    /// Whether every message arrives, and soon.
+    /// Whether the network has normal conditions and no cut or blocked links.
     pub(super) fn is_calm(&self) -> bool {
         let state = self.state();
         state.cuts.is_empty() && state.blocked.is_empty() && state.conditions == NetworkConditions::calm()
@@ -174,7 +174,7 @@ impl SimNetwork {
         (state.links, state.placed) = (SiteLinks::new(topology), addresses);
     }
 
-    /// When bytes that are sent now have crossed the link between the sites of two addresses.
+    /// Returns the time at which `bytes` that are sent now have crossed the link between the sites of two addresses.
     fn site_arrival(&self, from: &Address, to: &Address, bytes: usize) -> Instant {
         let state = self.state();
         let site =
@@ -270,7 +270,7 @@ impl SimNetwork {
         true
     }
 
-    /// Delivers a request and returns the answer; `None` if the request is lost.
+    /// Delivers a request and returns the response, or `None` if the request is lost.
     async fn deliver(&self, call: &SimCall) -> Option<Result<Bytes, CallError>> {
         if self.is_blocked(&call.from, &call.to) || !self.hop(&call.from, &call.to, Some(call.method), &call.body).await
         {
@@ -326,7 +326,7 @@ struct SimCall {
     body: Bytes,
     class: TrafficClass,
     progress: TransferProgress,
-    /// The calling node, and the number that it calls.
+    /// The identity of the calling node, and the id of the node that it intends to call.
     nodes: Option<(NodeIdentity, u64)>,
 }
 
@@ -363,7 +363,7 @@ impl Endpoint {
             let arrived = async {
                 match arrived.await {
                     Ok(answer) => answer,
-                    // a lost message means silence: wait for the timeout
+                    // The caller cannot detect a lost message, so it waits for the timeout.
                     Err(_) => std::future::pending().await,
                 }
             };

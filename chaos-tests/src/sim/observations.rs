@@ -1,6 +1,6 @@
-//! Batches as replicas apply them. The first replica to reach a batch defines it, and all others must agree, as must the
-//! same one after a restart. Batches stay available here after the ledger has pruned them. A naive model replays each
-//! batch as soon as it is seen, so a broken rule shows up where it happens.
+//! Records batches as replicas apply them. The first replica to apply a batch defines it, and every replica must agree,
+//! including the same replica after a restart. Batches stay available here after the ledger has pruned them. A naive
+//! model replays each batch as soon as it is observed, so a violation is reported when it happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -28,11 +28,12 @@ pub struct Observations {
     history: Recorder,
     batches: Arc<Mutex<ObservedBatches>>,
     replay: Arc<Mutex<ReplayProgress>>,
-    /// Nodes whose state a thief has forged.
+    /// Nodes whose state an attacker has forged.
     ignored: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// The replay of the order, up to the first gap; a model is `None` after a batch that it could not explain.
+/// The progress of replaying the log, up to the first missing batch. A model becomes `None` after a batch that
+/// contradicts it.
 #[derive(Debug)]
 struct ReplayProgress {
     model: Option<OrderReplay>,
@@ -41,7 +42,7 @@ struct ReplayProgress {
 }
 
 impl Observations {
-    /// No batches yet.
+    /// Creates an empty set of observations.
     #[must_use]
     pub fn new(world: &Simulation, history: &Recorder) -> Self {
         let replay = ReplayProgress {
@@ -66,7 +67,7 @@ impl Observations {
         restored
     }
 
-    /// Records the batches of a replica until it ends.
+    /// Records the batches that a replica applies, until the replica stops.
     pub async fn follow(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();
         let mut seen = 0;
@@ -78,9 +79,9 @@ impl Observations {
                     // after one difference, all later batches differ too
                     Ok(Some(batch)) if !self.see(id, &batch, incarnation) => return,
                     Ok(Some(_)) => {}
-                    // another replica recorded it when it was new
+                    // Another replica recorded the batch before it was pruned.
                     Err(StateFault::Pruned { .. }) => {}
-                    // its disk failed, which other checks report
+                    // The node's disk has failed, which other checks report.
                     Err(_) => return,
                     Ok(None) => self
                         .world
@@ -95,7 +96,7 @@ impl Observations {
         }
     }
 
-    /// Stops following a node, which is no honest replica from now on.
+    /// Stops recording the batches of a node that is no longer honest.
     pub(super) fn ignore(&self, id: NodeId) {
         lock(&self.ignored).insert(id);
     }
@@ -120,7 +121,7 @@ impl Observations {
         }
     }
 
-    /// Whether a change is known not to have taken effect, although its epoch is over.
+    /// Whether the epoch of `change` has ended without the change taking effect.
     pub(super) fn has_passed_over(&self, change: &GovernedChange) -> bool {
         lock(&self.replay).governance.as_ref().is_some_and(|model| model.has_passed_over(change))
     }

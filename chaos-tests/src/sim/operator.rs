@@ -1,7 +1,7 @@
-//! An operator who does what operators do, also what the runbooks forbid, while the other faults go on.
+//! Simulates operator actions, including those that the runbooks forbid, while other faults are active.
 //!
-//! Each action is a task that may be ended at any point when faults end. It returns `None` where it finds nothing to do. A member
-//! that an action stops may be started again by anybody, as after a crash.
+//! Each action is a task that may be aborted at any await point when the faults end. An action returns `None` if it
+//! does not apply. A member that an action stops may be restarted by any other task, as after a crash.
 
 mod clusters;
 mod disks;
@@ -25,13 +25,13 @@ use crate::sim::network::{NodeIdentity, SimNetwork, Witnesses};
 use crate::sim::strays::{Stray, StrayOptions};
 use crate::sim::world::Simulation;
 
-/// How long a stray runs, and how long a node is down for a move, in milliseconds.
+/// How long a foreign node runs, in milliseconds. `MOVE_DOWNTIME_MILLIS` is how long a node is down for a move.
 const STRAY_MILLIS: RangeInclusive<u64> = 200..=2_500;
 const MOVE_MILLIS: RangeInclusive<u64> = 1..=1_200;
 /// How long an operator waits for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An operator, for one action.
+/// A simulated operator that performs one action.
 #[derive(Debug, Clone)]
 pub(super) struct Operator {
     world: Simulation,
@@ -45,7 +45,7 @@ impl Operator {
         Self { world: world.clone(), dice, network: network.clone(), cluster: cluster.clone() }
     }
 
-    /// Restarts a node at a free address, which others may still know as another node's.
+    /// Restarts a node at a free address, which its peers may still associate with another node.
     pub(super) async fn move_node(self) -> Option<()> {
         let (id, address) = (self.some_node()?, self.free_address()?);
         self.cluster.crash(id);
@@ -89,8 +89,8 @@ impl Operator {
         Some(())
     }
 
-    /// A removed node on its own disk, at a free address. It reaches everybody: those that do not know of its removal yet must be
-    /// safe by Raft's own rules.
+    /// Returns the options for starting a removed node on its old disk, at a free address. The node can reach all
+    /// members, so Raft's own rules must protect those that do not yet know of its removal.
     fn removed_node(&self, id: NodeId) -> Option<StrayOptions> {
         let witnesses = self.witnesses(move |member| has_removed(member, id));
         let mut replica = self.options_at(id, self.cluster.address(id));
@@ -106,7 +106,7 @@ impl Operator {
         })
     }
 
-    /// The running members for which something holds.
+    /// Returns the running members whose replica satisfies `has_evidence`.
     fn witnesses(&self, knows: impl Fn(&Replica) -> bool + Send + Sync + 'static) -> Witnesses {
         let cluster = self.cluster.clone();
         Witnesses(Arc::new(move |address| cluster.replica_at(address).is_some_and(|member| knows(&member))))
@@ -118,7 +118,7 @@ impl Operator {
         options
     }
 
-    /// Lets a stray run for a while, or until it ends by itself; then returns its reason.
+    /// Runs a foreign node for a random time. Returns its exit reason if it stops by itself before then.
     async fn let_run(&self, stray: &Stray) -> Option<String> {
         let replica = stray.replica.clone();
         let failed = stray.group.spawn(async move { replica.failed().await.to_string() });
@@ -127,19 +127,19 @@ impl Operator {
         reason.ok()?.ok()
     }
 
-    /// Starts a node after a pause. The start is not ended with the operator's task.
+    /// Starts a node after a pause. Once begun, the start continues even if the operator's task is aborted.
     async fn restart(&self, id: NodeId, millis: RangeInclusive<u64>) -> Option<()> {
         sleep(Duration::from_millis(self.dice.between(millis))).await;
         let cluster = self.cluster.clone();
         tokio::spawn(async move { cluster.start(id).await }).await.ok()
     }
 
-    /// A node in service that has not stopped for good.
+    /// Picks a random node in service. Returns `None` if that node has stopped permanently.
     fn some_node(&self) -> Option<NodeId> {
         self.dice.pick(&self.cluster.nodes()).copied().filter(|id| !self.cluster.stopped().contains_key(id))
     }
 
-    /// An address that is neither a stray's, nor that of a node in service or a spare.
+    /// Picks an address that no foreign node, node in service or spare uses.
     fn free_address(&self) -> Option<Address> {
         let removed = self.cluster.removed();
         let machines = self.cluster.machines().into_iter().filter(|id| !removed.contains(id));

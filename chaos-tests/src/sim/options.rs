@@ -12,13 +12,14 @@ pub const STEPS: u32 = 32;
 /// The parameters of a simulation.
 #[derive(Debug, Clone)]
 pub struct SimulationOptions {
-    /// Determines the whole execution.
+    /// The seed, which determines the whole execution.
     pub seed: u64,
     /// How long clients make calls and faults happen, in steps of half a second of virtual time.
     pub steps: u32,
-    /// Whether the clients are firms with desks, and the checks are those of their books.
+    /// Whether the clients are firms that use desks, checked against a model of their settlements.
     pub desks: bool,
-    /// Whether the firms' desks keep instructions over a midnight. It goes before `desks`.
+    /// Whether to simulate a settlement day, in which desks queue instructions across midnight. Takes precedence over
+    /// `desks`.
     pub day: bool,
     /// Whether an application mirrors accounts from their events, while the SDK, the wallet and a desk write.
     pub books: bool,
@@ -32,26 +33,28 @@ pub struct SimulationOptions {
     pub sdk: bool,
     /// Whether parties also rotate their keys, while a client keeps trying the old keys.
     pub policies: bool,
-    /// Whether the ledger is private, or becomes so. Without desks, parties swap on it and an outsider asks for their business.
+    /// Whether the ledger is private or becomes private during the run. Without desks, parties swap on it while an
+    /// outsider tries to read their data.
     pub private: bool,
-    /// Whether the ledger has governors in any case. Some seeds have them anyway.
+    /// Forces the ledger to have governors. Otherwise the seed decides.
     pub governors: bool,
-    /// The keys that a thief has; if empty, the seed chooses at most one, and only on a ledger with governors.
+    /// The keys that an attacker has stolen. If empty, the seed chooses at most one, and only on a ledger with
+    /// governors.
     pub stolen: Vec<StolenKey>,
     /// Whether faults are injected.
     pub faults: bool,
     /// The kinds of faults to draw from; if empty, the seed chooses them.
     pub kinds: Vec<SimFault>,
-    /// Numbers of the faults to leave out. All others happen as if these had happened too.
+    /// The schedule numbers of the faults to skip. Skipping a fault does not change the other faults.
     pub left_out: BTreeSet<usize>,
-    /// A bug planted in the simulated environment, to test the checks.
+    /// A bug injected into the simulated environment, to test that the checks detect it.
     pub bug: Option<PlantedBug>,
     /// Whether every event is printed to standard error.
     pub trace_printed: bool,
 }
 
 impl SimulationOptions {
-    /// Options with [`STEPS`] steps and faults.
+    /// Returns options with [`DEFAULT_STEPS`] steps and fault injection enabled.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -76,7 +79,7 @@ impl SimulationOptions {
         }
     }
 
-    /// The command that repeats this execution, apart from a planted bug.
+    /// Returns the command that reproduces this execution, except for any injected bug.
     #[must_use]
     pub fn command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);

@@ -26,7 +26,8 @@ use crate::workload::policies::{Owner, OwnerStep, PolicyConnection, PolicyEnviro
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough for an election, or for the nodes to exchange their clock readings.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
-/// One leap exceeds the script's recovery delay, but counts for only half of it.
+/// The size of a clock jump in the script, in milliseconds. One jump exceeds the script's recovery delay, but counts
+/// for only half of that delay.
 const LEAP_MS: i64 = 3 * 3_600_000;
 const LONG_DELAY: Duration = Duration::from_secs(2 * 3_600);
 
@@ -106,7 +107,7 @@ pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, workload: &
     add_tallies(world, &workload.tallies());
 }
 
-/// Compares the history with the log. Returns its operations for the order check.
+/// Compares the policy history with the log. Returns its operations for the total order check.
 pub(super) fn check(world: &Simulation, cluster: &SimCluster, history: &PolicyHistory) -> Vec<Operation> {
     let observations = cluster.observations();
     let batches = (1..=observations.newest()).map(|number| OrderedBatch::decode(&*observations.batch(number)?).ok());

@@ -1,8 +1,8 @@
-//! Private ledgers: an outsider with a key of its own asks for what is not its own, and members' transactions are checked for
-//! what they show to their counterparties.
+//! Privacy checks for private ledgers. An outsider with its own key requests other parties' data, and transactions are
+//! checked for what they reveal to counterparties.
 //!
-//! The model is naive: the outsider is party to nothing, so no answer to it may have the id of a transaction that was ordered in
-//! private. Every record, output and event has one.
+//! The outsider is party to no transaction, so no response to it may contain the id of a transaction that was sequenced
+//! while the ledger was private. Every record, output and event contains such an id.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -32,10 +32,10 @@ use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
-/// How long the outsider waits for an answer, and how long it keeps a stream open.
+/// How long the outsider waits for a response. `STREAM_TIME` is how long it keeps a stream open.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const STREAM_TIME: Duration = Duration::from_secs(3);
-/// How long making a ledger private is tried.
+/// The time limit for making a ledger private, including retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const PASS_VALIDITY_MS: u64 = 60_000;
 
@@ -52,13 +52,13 @@ pub(super) async fn make_private(cluster: SimCluster, pause: Duration) {
     }
 }
 
-/// The batches after the one that has made the ledger private.
+/// Returns the batches starting with the batch that made the ledger private.
 fn private_batches(observations: &Observations) -> Vec<Arc<BatchRecord>> {
     let batches = (1..=observations.newest()).filter_map(|number| observations.batch(number));
     batches.skip_while(|batch| batch.change != Some(Setting::MakePrivate.change())).collect()
 }
 
-/// Checks that no private transaction tells a party of a settlement that does not name it.
+/// Checks that no private transaction reveals a settlement to a party that is not involved in it.
 pub(super) fn check_counterparties(world: &Simulation, observations: &Observations) {
     for batch in private_batches(observations) {
         for (record, received) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
@@ -98,7 +98,8 @@ pub(super) fn check_balances_hidden(world: &Simulation, observations: &Observati
     }
 }
 
-/// Knows every identifier, as if it had guessed them, and has no key but its own.
+/// A client that tries to read other parties' data. It knows every identifier, as if it had guessed them, but has only
+/// its own key.
 #[derive(Debug, Clone)]
 pub(super) struct Outsider {
     world: Simulation,
@@ -110,7 +111,7 @@ pub(super) struct Outsider {
     answers: Arc<Mutex<Vec<NamedAnswer>>>,
 }
 
-/// The name of a call, and a message of its answer.
+/// The name of an RPC method, and one encoded response message.
 type NamedAnswer = (&'static str, Vec<u8>);
 type Call<T> = BoxFuture<'static, Result<T, Problem>>;
 
@@ -132,7 +133,7 @@ impl Outsider {
         }
     }
 
-    /// Asks for one thing after another until this virtual time.
+    /// Sends random queries until the virtual time `until`.
     pub(super) async fn run(self, until: Duration) {
         while self.world.now() < until {
             sleep(Duration::from_millis(self.dice.between(20..=200))).await;
@@ -202,7 +203,8 @@ impl Outsider {
         Some(())
     }
 
-    /// None, its own, or also one that it has signed in the victim's name.
+    /// Draws the read credentials for a request: none, the outsider's own, or its own plus one that it has forged for
+    /// `victim`.
     fn passes(&self, victim: Party) -> Option<Vec<Bytes>> {
         let registry = self.cluster.replicas().first()?.1.state().registry()?;
         let valid_until = LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis() + PASS_VALIDITY_MS);
@@ -241,7 +243,7 @@ impl Outsider {
         })));
     }
 
-    /// Searches all answers for the ids of private transactions.
+    /// Checks that no recorded response contains the id of a private transaction.
     pub(super) fn check(&self) {
         let batches = private_batches(&self.observations);
         let records = batches.iter().flat_map(|batch| &batch.records);

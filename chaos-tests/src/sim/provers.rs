@@ -1,7 +1,7 @@
 //! Provers on simulated machines: the production role, connected to the nodes over the simulated network.
 //!
-//! Judging takes no virtual time: the cluster stands still while a prover's thread works. Each prover has a directory of its
-//! own that lasts until the end of the simulation.
+//! Checking a batch takes no virtual time, because the cluster is paused while a prover's thread works. Each prover has
+//! its own directory, which lasts until the end of the simulation.
 
 mod setup;
 
@@ -35,14 +35,14 @@ use crate::sim::world::{Simulation, TraceEvent};
 
 /// Time between two attestations.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Deadline of each call by a lying prover.
+/// The deadline of each call by a Byzantine prover.
 const LYING_DEADLINE: Duration = Duration::from_secs(2);
-/// How long a prover may take to notice that it was away for longer than history is kept.
+/// How long a prover may take to notice that it was offline for longer than the history retention period.
 const PRUNED_NOTICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long attestations and alarms may take to reach every replica when no fault is active.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What provers call the node that spoils signatures, wherever it moves.
+/// The name under which provers know the node that corrupts signatures, regardless of its current address.
 const SPOILER: &str = "stolen-node:7000";
 
 /// The provers of a cluster. Clones share them.
@@ -71,7 +71,7 @@ struct ProverHost {
 #[derive(Debug)]
 struct SimProverProcess {
     group: TaskGroup,
-    /// The role; `None` for a lying prover.
+    /// The production prover role, or `None` for a Byzantine prover.
     attester: Option<Attester>,
 }
 
@@ -136,7 +136,7 @@ impl Provers {
         };
         let setup = lock(&machine.setup).clone();
         let dependencies = AttesterDependencies {
-            // including the spares, which may replace others
+            // This includes the spare nodes, which may replace other nodes.
             nodes: cluster.machines().into_iter().map(node).collect(),
             clock: machine.clock.clone(),
             entropy: Arc::new(world.branch()),
@@ -152,7 +152,7 @@ impl Provers {
         }
     }
 
-    /// Ends a prover at once; returns false if it was not running.
+    /// Kills a prover immediately. Returns false if it was not running.
     pub fn crash(&self, number: usize) -> bool {
         let Some(machine) = self.0.machines.get(number) else { return false };
         let Some(SimProverProcess { group, .. }) = lock(&machine.running).take() else { return false };
@@ -186,14 +186,14 @@ impl Provers {
         }
     }
 
-    /// Ends every prover.
+    /// Stops every prover.
     pub fn end(&self) {
         for number in 0..self.count() {
             self.crash(number);
         }
     }
 
-    /// Whether a node is in a thief's hands, and serves evidence with false signatures.
+    /// Whether an attacker controls the node and makes it serve evidence with invalid signatures.
     fn spoils_evidence(&self, id: NodeId) -> bool {
         id == STOLEN_NODE && self.0.cluster.stolen().contains(&StolenKey::Node)
     }
@@ -209,9 +209,9 @@ impl Provers {
         LyingProver { client, dice: world.branch(), honest, key: lock(&machine.setup).options.key.clone() }
     }
 
-    /// The checks at the end of a simulation. Each honest prover that saw what the nodes report has attested every batch, with
-    /// the result of a replay. Deceived and lying provers have led to an alarm, and an audit that trusts only a lying prover
-    /// finds its lies. Every replica has the same attestations and alarms.
+    /// Runs the prover checks at the end of a simulation. Each honest prover must have attested every batch, with the
+    /// same result as a replay. Deceived and Byzantine provers must have caused an alarm, and an audit that trusts only
+    /// a Byzantine prover must detect its forgeries. Every replica must have the same attestations and alarms.
     ///
     /// # Panics
     /// If the auditor's client cannot be configured.
@@ -262,8 +262,8 @@ impl Provers {
         self.compare().await;
     }
 
-    /// Whether a prover was away for longer than history is kept. It then stops with that reason and needs another prover's
-    /// copy.
+    /// Whether a prover was offline for longer than the history retention period. Such a prover stops, and needs
+    /// another prover's checkpoint.
     async fn missed_too_much(&self, machine: &ProverHost) -> bool {
         let heads = self.0.cluster.replicas().into_iter().map(|(_, replica)| replica.state().head().batch);
         let (newest, deadline) = (heads.max().unwrap_or_default(), Instant::now() + PRUNED_NOTICE_TIMEOUT);
@@ -277,7 +277,8 @@ impl Provers {
         false
     }
 
-    /// The prover's newest copy, from which an audit starts if the first batches are pruned.
+    /// Returns a replay that resumes from the prover's newest checkpoint. An audit starts there if the first batches
+    /// are pruned.
     fn newest_copy(&self, machine: &ProverHost) -> Option<Replay> {
         let file = lock(&machine.running).as_ref()?.attester.as_ref()?.newest_copy();
         let mut bytes = Vec::new();
@@ -292,8 +293,8 @@ impl Provers {
         statuses.find_map(|status| status.provers.get(&machine.party())?.as_ref()?.alarm.clone())
     }
 
-    /// Waits until every replica has an alarm about this prover. A deceived prover refuses to attest the false records, and a
-    /// lying one contradicts another prover.
+    /// Waits until every replica has an alarm about this prover. A deceived prover refuses to attest the false records,
+    /// and a Byzantine prover contradicts another prover.
     async fn await_alarm(&self, machine: &ProverHost) {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         let alarmed = |status: &ProofProgress| {
@@ -348,7 +349,8 @@ fn deceive(record: Bytes) -> Bytes {
     batch.encode().into()
 }
 
-/// Changes a bit in a signature of each batch's first transaction. No head covers it.
+/// Flips a bit in a signature of the batch's first transaction. Heads do not cover signatures, so they do not reveal
+/// the change.
 fn spoil_signature(record: Bytes) -> Bytes {
     let spoiled = || {
         let batch = from_slice::<BatchRecord>(&record).ok()?;

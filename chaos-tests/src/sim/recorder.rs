@@ -1,6 +1,6 @@
-//! The journal of a simulation's clients; its events are also part of the trace. Each answer is checked at once, against
-//! earlier answers and against the order as far as it is known, so an error shows up where it happens. The final check of
-//! the whole order repeats these checks.
+//! Records the calls of a simulation's clients in the journal and the trace. Each response is checked immediately
+//! against earlier responses and the known part of the log, so a violation is reported when it happens. The final check
+//! of the whole log repeats these checks.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,17 +26,17 @@ pub struct Recorder {
 /// The results recorded while the simulation runs, for the immediate checks.
 #[derive(Debug, Default)]
 struct RecorderState {
-    /// Minimum length of the order: some client has an answer about the transaction at its end.
+    /// A lower bound on the length of the log, based on the responses that clients have received.
     size: Sequence,
-    /// The value of `size` when each call began.
+    /// The value of `log_size` when each call began.
     when_invoked: Vec<Sequence>,
-    /// The answers that clients got.
+    /// The outcomes that were reported to clients.
     reported: BTreeMap<TransactionId, ReportedOutcome>,
-    /// The outcomes in the order.
+    /// The outcomes that are recorded in the log.
     ordered: BTreeMap<TransactionId, OutcomeRecord>,
 }
 
-/// The answer of a gateway, as a history records it; `None` if it says nothing about the outcome.
+/// Converts a gateway's decision to the outcome that the history records. Returns `None` if the outcome is unknown.
 pub(super) fn reported(answer: &Decision) -> Option<ReportedOutcome> {
     match answer {
         Decision::Sequenced { record, .. } => Some(ReportedOutcome::Sequenced(record.clone())),
@@ -77,7 +77,7 @@ impl Recorder {
         lock(&self.journal).invoke(client, self.world.now(), call)
     }
 
-    /// Records the final place and outcome of a transaction.
+    /// Records the final log position and outcome of a transaction.
     pub(super) fn ordered(&self, record: &OutcomeRecord) {
         let mut known = lock(&self.known);
         let violation = known.reported.get(&record.transaction).and_then(|reported| contradiction(reported, record));
@@ -92,8 +92,8 @@ impl Recorder {
         }
     }
 
-    /// Checks that the answer is not older than what some client knew when the call began. `size` is the length of the order
-    /// that the answer reflects.
+    /// Checks that a response is not older than what any client knew when the call began. `size` is the log length that
+    /// the response reflects.
     fn check_real_time(&self, ticket: Ticket, size: Sequence) {
         let mut known = lock(&self.known);
         let begun = known.when_invoked.get(ticket.number()).copied().unwrap_or_default();
@@ -115,7 +115,7 @@ impl Recorder {
         self.report(violation);
     }
 
-    /// Records the answers about a submission or some of its members. Returns true once all are known.
+    /// Records the outcomes of some or all transactions of a submission. Returns true once all outcomes are known.
     pub fn learn(&self, client: u64, ticket: Ticket, learned: &[Option<ReportedOutcome>]) -> bool {
         self.world.record(&TraceEvent::Answered { client, answer: &format!("{learned:?}") });
         learned.iter().flatten().for_each(|reported| self.check_answer(ticket, reported));
@@ -126,7 +126,7 @@ impl Recorder {
         })
     }
 
-    /// Records the answer to a read.
+    /// Records the result of a read.
     pub fn read(&self, client: u64, ticket: Ticket, found: ReadResult) {
         let (head, count) = (&found.head, found.outputs.len());
         let answer = format!("{count} outputs at batch {} {:?}", head.batch, head.hash());
@@ -137,7 +137,7 @@ impl Recorder {
         lock(&self.journal).read(ticket, self.world.now(), found);
     }
 
-    /// Submissions that still lack an answer for at least one member.
+    /// Returns the submissions in which at least one transaction still has an unknown outcome.
     #[must_use]
     pub fn unknown(&self) -> Vec<(Ticket, Vec<Bytes>)> {
         lock(&self.journal).unknown()

@@ -82,7 +82,8 @@ pub(super) async fn check(
 /// Why a replica's history cannot be read from its first batch.
 #[derive(Debug, thiserror::Error)]
 enum HistoryGap {
-    /// Log time can leap with the clocks. A batch that is applied together with a much later one is then pruned at once.
+    /// The batch was pruned before it was observed. Log time can jump with the clocks, and a batch that is applied
+    /// together with a much later batch is then pruned immediately.
     #[error("batch {0} was forgotten before anybody saw it")]
     Unseen(u64),
     #[error("{0}")]
@@ -194,7 +195,7 @@ fn check_log_time(world: &Simulation, batches: &[Arc<BatchRecord>]) {
     }
 }
 
-/// Up to [`SAMPLES`] of the items, evenly spread, including the last one.
+/// Returns up to [`SAMPLES`] evenly spaced items, including the last item.
 fn sample<T>(items: &[T]) -> impl Iterator<Item = &T> {
     let step = items.len().div_ceil(SAMPLES).max(1);
     items.iter().rev().step_by(step)

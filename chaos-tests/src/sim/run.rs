@@ -86,9 +86,9 @@ pub struct SeedReport {
     pub violated: Option<Duration>,
     /// The results of the checks.
     pub findings: CheckResults,
-    /// The reason why the order was not checked as a whole, if it was not.
+    /// The reason why the complete log could not be checked, if it could not.
     pub unjudged: Option<String>,
-    /// How often governors and a thief got each thing done.
+    /// How often each notable event occurred, such as a successful action by the governors or the attacker.
     pub tallies: BTreeMap<&'static str, u64>,
 }
 
@@ -108,7 +108,8 @@ impl SeedReport {
         Self::of(options, artifacts)
     }
 
-    /// What the world and the clients' history say of a run; nothing of its replicas.
+    /// Builds a report from the simulation state and the clients' history. The fields that describe replicas are left
+    /// empty.
     pub(super) fn of(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
         let operations = Recorder::new(world, &artifacts.journal).all();
@@ -134,7 +135,7 @@ impl SeedReport {
         }
     }
 
-    /// The violations that were found; empty for a sound run.
+    /// Returns the violations that were found. The list is empty if the seed passed.
     #[must_use]
     pub fn violations(&self) -> &[PropertyViolation] {
         self.findings.violations()
@@ -196,7 +197,8 @@ pub fn simulate(options: &SimulationOptions) -> SeedReport {
 
 /// Creates a runtime with virtual time, in which the seed determines the order in which `select!` polls its branches.
 ///
-/// Run every simulated cluster in it. Under `#[tokio::test]` that order is random, so a seed does not reproduce its run.
+/// Every simulated cluster must use this runtime. Under `#[tokio::test]`, `select!` polls its branches in random order,
+/// so a seed would not reproduce its run.
 ///
 /// # Panics
 /// If the runtime cannot be created.
@@ -316,7 +318,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     if let Some(operator) = governing {
         operator.settle_voters().await;
     }
-    // a node that has missed the appointment of the governors cannot know who may vouch now
+    // A node that missed the governors' appointment cannot know which nodes may now co-sign a state.
     let operator = cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(LOOK_INTERVAL)));
     if let Some(applications) = applications {
         sdk::finish(&world, &cluster, applications).await;
@@ -364,12 +366,13 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     SeedReport { batches: observations.newest(), compacted, stopped, ..SeedReport::of(&options, artifacts) }
 }
 
-/// Share of ledgers that prune their history, in thousandths; they keep the minimum that is allowed. Drawn from numbers of
-/// its own, so that all other seeds are what they would be without such ledgers.
+/// Share of ledgers that prune their history with the minimum retention period, in thousandths. It is drawn from a
+/// separate random stream, so that other seeds are unaffected.
 const PRUNING_PER_MILLE: u32 = 150;
-/// How long transactions are valid on such a ledger, which never forgets one that may still be valid.
+/// The validity period of transactions on a ledger that prunes its history. A ledger never prunes a transaction that
+/// may still be valid.
 pub(super) const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
-/// Share of private ledgers that begin open, in thousandths.
+/// Share of private ledgers that become private only during the run, in thousandths.
 const PRIVATE_LATER_PER_MILLE: u32 = 400;
 /// Number of clients. With fewer of them, more happens between two calls.
 const CLIENTS: RangeInclusive<u64> = 2..=4;
@@ -386,7 +389,7 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
     let mut provers = Vec::new();
     let may_be_proved = options.kinds.is_empty() || options.kinds.iter().any(|kind| kind.affects_provers());
     if may_be_proved && world.chance(PROVED_PER_MILLE) {
-        // finding a liar takes a replay from the first batch, which a pruned history does not have
+        // Detecting a Byzantine prover requires a replay from the first batch, which a pruned history no longer has.
         let others = [ProverBehaviour::Deceived, ProverBehaviour::Lying].into_iter();
         let others = others.filter(|_| world.chance(300) && !forgets);
         for behaviour in [ProverBehaviour::Honest].into_iter().chain(others) {
@@ -400,7 +403,8 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
         } else {
             Protocol::FIRST
         },
-        // safety must not depend on it, and it would keep a voter that has just crashed from voting twice
+        // The grace period is sometimes zero, because safety must not depend on it and it would mask a double vote by a
+        // voter that has just crashed.
         first_election_grace: Duration::from_millis(if separate_dice.chance(500) && options.kinds.is_empty() {
             1_000
         } else {
@@ -492,7 +496,7 @@ pub(super) fn compacted(cluster: &SimCluster) -> usize {
     purged.filter(Option::is_some).count()
 }
 
-/// One line; after a violation also the details and the command that repeats the run.
+/// Prints a one-line summary. After a violation, also prints the details and the command that reproduces the run.
 impl fmt::Display for SeedReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let SeedReport {

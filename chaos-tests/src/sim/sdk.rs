@@ -24,7 +24,7 @@ use crate::sim::swaps::journal;
 use crate::sim::world::{Simulation, TraceEvent};
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SPARE_HOST, SdkApplications};
 
-/// The applications' number in the history of submissions.
+/// The client id under which the applications' submissions are recorded in the history.
 const CLIENT: u64 = 102;
 const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 /// The results that the report counts, so that tests can tell that the workload reached them.

@@ -1,7 +1,7 @@
 //! Reduces the faults of a failing seed to as few as possible.
 //!
-//! Faults are left out in ever smaller groups, as long as the same property stays violated. Each smaller schedule leads to a
-//! different execution, which is as good a proof of the error.
+//! Faults are skipped in ever smaller groups, as long as the same property is still violated. A smaller schedule leads
+//! to a different execution, but demonstrates the bug equally well.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,17 +16,17 @@ const RUNS_MAX: usize = 120;
 /// The reduced schedule.
 #[derive(Debug)]
 pub struct Shrunk {
-    /// Numbers of the faults that are left out.
+    /// The schedule numbers of the skipped faults.
     pub left_out: BTreeSet<usize>,
-    /// The report of the run without them.
+    /// The report of the run without the skipped faults.
     pub report: SeedReport,
     /// Number of faults in the original schedule.
     pub faults_before: usize,
-    /// Number of simulations that it took.
+    /// The number of simulations that shrinking took.
     pub runs: usize,
 }
 
-/// Leaves out as many faults as possible. Returns a seed without violations as it is.
+/// Skips as many faults as possible while preserving the violation. A seed without violations is returned unchanged.
 #[must_use]
 pub fn shrink(options: &SimulationOptions) -> Shrunk {
     let first = simulate(options);

@@ -21,7 +21,7 @@ pub struct DrawnLinks {
 }
 
 impl DrawnLinks {
-    /// The links of a seed.
+    /// Draws the links between sites for `seed`.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
         let dice = Dice::new(seed);
@@ -40,7 +40,7 @@ impl DrawnLinks {
         is_distant.then(|| Self::of_seed(options.seed))
     }
 
-    /// The same links, for a network.
+    /// Converts the links to a network topology.
     ///
     /// # Panics
     /// Never: the drawn values are within the limits.

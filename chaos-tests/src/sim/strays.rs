@@ -1,5 +1,6 @@
-//! Nodes on the network that are not the cluster's: removed ones, copies of disks, empty ones, and those of other clusters. They
-//! run the production code. A member that starts at a stray's address ends it.
+//! Foreign nodes, which are on the network but are not members of the cluster: removed nodes, disk copies, empty nodes
+//! and nodes of other clusters. They run the production code. A foreign node is stopped when a member starts at its
+//! address.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,17 +15,18 @@ use crate::sim::disk::SimDisk;
 use crate::sim::network::{NodeIdentity, SimNetwork};
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// What a stray is started from.
+/// The identity, options and disk with which a foreign node starts.
 #[derive(Debug, Clone)]
 pub(super) struct StrayOptions {
     pub(super) identity: NodeIdentity,
     pub(super) replica: ReplicaOptions,
     pub(super) disk: SimDisk,
-    /// Whether it reaches only its witnesses. Among members that cannot know better, a stale disk does lose commits.
+    /// Whether the node can reach only the members that can detect it. Among other members, a stale disk really does
+    /// lose commits.
     pub(super) is_confined: bool,
 }
 
-/// A stray that has started.
+/// A foreign node that has started.
 #[derive(Debug, Clone)]
 pub(super) struct Stray {
     pub(super) group: TaskGroup,
@@ -33,7 +35,7 @@ pub(super) struct Stray {
     number: u64,
 }
 
-/// The strays of a simulation.
+/// The foreign nodes of a simulation.
 #[derive(Debug)]
 pub(super) struct Strays {
     world: Simulation,
@@ -52,7 +54,8 @@ impl Strays {
         Self { world: world.clone(), network: network.clone(), state: Mutex::default() }
     }
 
-    /// Starts a stray in place of any other at its address. No member may run there. `None` if it was ended meanwhile.
+    /// Starts a foreign node, replacing any other foreign node at its address. No member may be running there. Returns
+    /// `None` if the node was stopped while it was starting.
     pub(super) async fn start(&self, options: StrayOptions) -> Option<Result<Stray, ReplicaFault>> {
         let StrayOptions { identity, replica, disk, is_confined } = options;
         let (address, group) = (replica.peers.address.clone(), TaskGroup::new());
@@ -88,7 +91,7 @@ impl Strays {
         Some(started.map(|replica| Stray { group, replica, address, number }))
     }
 
-    /// Whether a stray has not been ended.
+    /// Whether a foreign node is still running.
     pub(super) fn runs(&self, stray: &Stray) -> bool {
         self.runs_at(&stray.address, stray.number)
     }
@@ -97,17 +100,17 @@ impl Strays {
         lock(&self.state).running.get(address).is_some_and(|(running, ..)| *running == number)
     }
 
-    /// Whether no stray runs.
+    /// Whether no foreign node is running.
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.state).running.is_empty()
     }
 
-    /// Whether a stray runs at this address.
+    /// Whether a foreign node is running at `address`.
     pub(super) fn has(&self, address: &Address) -> bool {
         lock(&self.state).running.contains_key(address)
     }
 
-    /// Cuts a stray's power, unless it has ended. Returns whether it ran.
+    /// Cuts the power of a foreign node. Returns whether it was running.
     pub(super) fn end(&self, stray: &Stray) -> bool {
         let runs = self.runs(stray);
         if runs {
@@ -116,7 +119,7 @@ impl Strays {
         runs
     }
 
-    /// Cuts the power of the stray at an address, if there is one.
+    /// Cuts the power of the foreign node at `address`, if there is one.
     pub(super) fn end_at(&self, address: &Address) {
         let Some((_, group, disk)) = lock(&self.state).running.remove(address) else { return };
         self.world.record(&TraceEvent::Note(&format!("the stray at {address} ends")));

@@ -23,7 +23,7 @@ use crate::sim::recorder::{Recorder, reported};
 use crate::sim::world::Simulation;
 use crate::workload::{SwapTraders, decoded};
 
-/// The traders' number in the history.
+/// The client id under which the traders' submissions are recorded in the history.
 const CLIENT: u64 = 100;
 const DEADLINE: Duration = Duration::from_secs(3);
 
@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(3);
 struct ClientJournal {
     number: u64,
     history: Recorder,
-    /// A retry belongs to the same call.
+    /// The history ticket of each submission, by its first transaction, so that a retry is recorded as the same call.
     tickets: Mutex<BTreeMap<TransactionId, Ticket>>,
 }
 
@@ -48,7 +48,7 @@ impl SubmissionJournal for ClientJournal {
         else {
             return;
         };
-        // the same bytes may be ordered later
+        // This rejection is not final, because the same bytes may be sequenced later.
         let is_final =
             |decision: &&Decision| !matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
         let learned = answers.iter().map(|answer| Some(&answer.decision).filter(is_final).and_then(reported));
@@ -61,12 +61,13 @@ pub(super) fn address() -> Address {
     Address::new("swaps:1")
 }
 
-/// A journal whose submissions enter the history under this client number.
+/// Returns a journal that records submissions in `history` under `client_id`.
 pub(super) fn journal(number: u64, history: &Recorder) -> Arc<dyn SubmissionJournal> {
     Arc::new(ClientJournal { number, history: history.clone(), tickets: Mutex::default() })
 }
 
-/// An SDK client that signs observed heads, and whose submissions enter the history under this number.
+/// Returns a builder for an SDK client that signs observed heads and records its submissions in `history` under
+/// `client_id`.
 pub(super) fn recorded_client(
     world: &Simulation,
     network: &SimNetwork,
@@ -95,7 +96,7 @@ pub(super) async fn open(
     opened.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()
 }
 
-/// Checks that the traders recover. Returns the length of the order after that.
+/// Checks that the traders recover. Returns the length of the log afterwards.
 pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, traders: &SwapTraders) -> Sequence {
     let mut findings = CheckResults::default();
     Box::pin(traders.recover(&mut findings)).await;
@@ -103,7 +104,7 @@ pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, traders: &
     cluster.replicas().iter().map(|(_, replica)| replica.state().head().size).max().unwrap_or_default()
 }
 
-/// Compares the traders' books with the order.
+/// Compares the traders' own records with the log.
 pub(super) fn check(world: &Simulation, observations: &Observations, traders: &SwapTraders, ordered: Sequence) {
     let mut committed = Vec::new();
     for number in 1..=observations.newest() {

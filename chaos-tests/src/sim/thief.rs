@@ -1,8 +1,9 @@
-//! A thief with stolen keys and their certificates, who tries all that they allow.
+//! A simulated attacker that tries every action that its stolen keys and certificates allow.
 //!
-//! With one key of a ledger that has governors, nothing may come of it: the model of the ledger would see a false signature, and
-//! that of the governors an unsigned change. A stolen validator also certifies all that it is asked, a stolen prover signs lies
-//! ([`super::liars`]), and a stolen node spoils the signatures that it serves to provers.
+//! On a governed ledger, a single stolen key must achieve nothing. Otherwise the ledger model would detect an invalid
+//! signature, or the governance model an unsigned change. In addition, a compromised validator certifies everything, a
+//! compromised prover signs false attestations ([`super::byzantine`]), and a compromised node corrupts the signatures
+//! that it serves to provers.
 
 mod bundles;
 mod changes;
@@ -36,7 +37,7 @@ const PAUSE_MILLIS: RangeInclusive<u64> = 10..=200;
 /// How long the last attempts may take, when no fault is active.
 const LAST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whose key a thief has.
+/// The kind of key that an attacker has stolen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum StolenKey {
     /// A node's key and certificate: it certifies, administers, and may lead.
@@ -52,18 +53,18 @@ pub enum StolenKey {
 }
 
 impl StolenKey {
-    /// The keys as the command line takes them.
+    /// Formats `keys` as the value of `--steal`.
     pub(super) fn list(keys: &[Self]) -> String {
         keys.iter().map(|key| format!("{key:?}").to_lowercase()).collect::<Vec<_>>().join(",")
     }
 
-    /// Whether its certificate opens the administration.
+    /// Whether the stolen certificate grants access to the administration API.
     pub(super) const fn administers(self) -> bool {
         matches!(self, Self::Node | Self::Operator)
     }
 }
 
-/// The thief. Clones are the same thief.
+/// A simulated attacker with stolen keys. Clones act as the same attacker.
 #[derive(Debug, Clone)]
 pub(super) struct Thief {
     world: Simulation,
@@ -72,14 +73,14 @@ pub(super) struct Thief {
     cluster: SimCluster,
     market: WorkloadMarket,
     address: Address,
-    /// A key that it has made itself.
+    /// A key that the attacker generated itself.
     own: SigningKey,
-    /// That key, and the stolen ones.
+    /// The attacker's own key, followed by the stolen keys.
     keys: Vec<SigningKey>,
 }
 
 impl Thief {
-    /// The thief of a cluster, if it has one.
+    /// Creates the attacker, or returns `None` if no key of the cluster is stolen.
     pub(super) fn new(
         world: &Simulation,
         network: &SimNetwork,
@@ -103,7 +104,8 @@ impl Thief {
         Some(Self { world, dice, network, cluster, market, address: Address::new("thief:7000"), own, keys })
     }
 
-    /// Tries one thing after another until this virtual time. Where governors are to be appointed, it begins then.
+    /// Makes random attempts until the virtual time `until`. If governors are to be appointed, the attempts start after
+    /// the appointment.
     pub(super) async fn run(self, until: Duration) {
         while self.world.now() < until {
             sleep(Duration::from_millis(self.dice.between(PAUSE_MILLIS))).await;
@@ -122,7 +124,7 @@ impl Thief {
         }
     }
 
-    /// What it tries when the ledger is checked and at rest, because the cluster may not outlive it.
+    /// Makes the attempts that may stop the cluster. They run last, after the idle ledger has been checked.
     pub(super) async fn last_attempts(self) {
         if !self.administers() || !self.cluster.has_governors() || !self.world.findings().violations().is_empty() {
             return;
@@ -150,12 +152,12 @@ impl Thief {
         self.cluster.stolen().iter().any(|key| key.administers())
     }
 
-    /// A node that believes to lead.
+    /// Picks a random node that considers itself the leader.
     fn some_leader(&self) -> Option<Replica> {
         self.cluster.replica(*self.dice.pick(&self.cluster.leaders())?).map(|(_, replica)| replica)
     }
 
-    /// Sends a request to a leader as a node would. `Some` if it is in the order.
+    /// Forwards a request to `leader` as a node would. Returns `Some` if the request is in the log.
     async fn forward(&self, leader: NodeId, request: ForwardRequest) -> Option<()> {
         let Self { world, network, cluster, address, .. } = self.clone();
         Intruder { world, network, cluster, address }.forward(leader, &request).await.then_some(())

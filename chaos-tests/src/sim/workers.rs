@@ -6,7 +6,8 @@ use seams::Compute;
 
 use crate::dice::Dice;
 
-/// About as long as a commit takes, so that some workers finish before their entry's turn and some after it.
+/// The maximum delay of a speculative job. It is about as long as a commit, so that some jobs finish before their entry
+/// is applied and some afterwards.
 const DELAY_MAX: Duration = Duration::from_millis(8);
 
 #[derive(Debug)]

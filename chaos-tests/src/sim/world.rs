@@ -26,7 +26,7 @@ pub enum TraceEvent<'a> {
         from: &'a Address,
         /// The address that the message is for.
         to: &'a Address,
-        /// The method; `None` for a client's call and its answer.
+        /// The RPC method, or `None` for a client's request and its response.
         method: Option<Method>,
         /// The message as it is encoded for the wire.
         body: &'a [u8],
@@ -37,7 +37,7 @@ pub enum TraceEvent<'a> {
         from: &'a Address,
         /// The address that the message is for.
         to: &'a Address,
-        /// The method; `None` for a client's call and its answer.
+        /// The RPC method, or `None` for a client's request and its response.
         method: Option<Method>,
     },
     /// A message was lost.
@@ -46,7 +46,7 @@ pub enum TraceEvent<'a> {
         from: &'a Address,
         /// The address that the message is for.
         to: &'a Address,
-        /// The method; `None` for a client's call and its answer.
+        /// The RPC method, or `None` for a client's request and its response.
         method: Option<Method>,
     },
     /// A log synced a group of batches.
@@ -62,34 +62,34 @@ pub enum TraceEvent<'a> {
         disk: &'a str,
         /// Number of unsynced log batches and table writes that survived.
         kept: usize,
-        /// Number of those that were lost.
+        /// Number of unsynced log batches and table writes that were lost.
         lost: usize,
     },
     /// A node or validator process started.
     Started(&'a Address),
-    /// A node or validator process ended.
+    /// A node or validator process crashed or was stopped.
     Crashed(&'a Address),
     /// A replica applied a batch.
     Applied {
-        /// The node whose replica applied it.
+        /// The node whose replica applied the batch.
         node: NodeId,
         /// The number of the batch.
         batch: u64,
-        /// The hash of its head.
+        /// The hash of the batch's head.
         head: ledger::Hash,
     },
     /// A client began a call.
     Invoked {
-        /// The number of the client that made the call.
+        /// The id of the client that made the call.
         client: u64,
         /// A description of the call.
         operation: &'a str,
     },
-    /// A client got an answer.
+    /// A client received a response.
     Answered {
-        /// The number of the client that got the answer.
+        /// The id of the client that received the response.
         client: u64,
-        /// A description of the answer.
+        /// A description of the response.
         answer: &'a str,
     },
     /// The nemesis starts a fault of its schedule. [`Simulation::count_fault`] records whether it has any effect.
@@ -130,14 +130,14 @@ impl fmt::Display for Name {
     }
 }
 
-/// One simulated world. Clones share it.
+/// The shared state of one simulation run. Clones refer to the same state.
 #[derive(Debug, Clone)]
 pub struct Simulation(Arc<SimulationInner>);
 
 #[derive(Debug)]
 struct SimulationInner {
     began: Instant,
-    /// By how much all wall clocks are set back.
+    /// The duration by which all wall clocks are set back from the default start time.
     calendar_back: OnceLock<Duration>,
     dice: Dice,
     trace: Mutex<EventTrace>,
@@ -162,7 +162,7 @@ struct EventTrace {
 }
 
 impl Simulation {
-    /// The world of a seed. Has to be created on the simulation's runtime, whose clock is paused.
+    /// Creates the simulation state for `seed`. Must be called on the simulation's runtime, whose clock is paused.
     #[must_use]
     pub fn new(seed: u64, printed: bool) -> Self {
         let trace = EventTrace { hasher: blake3::Hasher::new(), text: String::new(), events: 0, faults: 0, printed };
@@ -178,13 +178,13 @@ impl Simulation {
         }))
     }
 
-    /// Virtual time since the world began.
+    /// Returns the virtual time since the start of the simulation.
     #[must_use]
     pub fn now(&self) -> Duration {
         self.0.began.elapsed()
     }
 
-    /// Lets the run begin so much earlier in the calendar. Call it once, before any clock is read.
+    /// Sets all wall clocks back by `offset`. Call this once, before any clock is read.
     pub(super) fn set_calendar_back(&self, by: Duration) {
         assert!(self.0.calendar_back.set(by).is_ok(), "the calendar is set once");
     }
@@ -210,25 +210,27 @@ impl Simulation {
         }
     }
 
-    /// Counts a fault that had an effect: a process ended, a link was cut, a write failed. Faults without effect do not count.
+    /// Counts a fault that had an effect, such as a crashed process, a cut link or a failed write. Faults without
+    /// effect do not count.
     pub fn count_fault(&self, what: &str) {
         self.record(&TraceEvent::Note(&format!("{what} strikes")));
         lock(&self.0.trace).faults += 1;
     }
 
-    /// Counts something that governors or a thief got done, so that tests can tell that a run was not idle.
+    /// Counts a notable event, such as an action by the governors or the attacker, so that tests can confirm that a run
+    /// exercised it.
     pub fn tally(&self, what: &'static str) {
         self.record(&TraceEvent::Note(what));
         *lock(&self.0.tallies).entry(what).or_default() += 1;
     }
 
-    /// What [`Self::tally`] has counted so far.
+    /// Returns the event counts that [`Self::tally`] has recorded so far.
     #[must_use]
     pub fn tallies(&self) -> BTreeMap<&'static str, u64> {
         lock(&self.0.tallies).clone()
     }
 
-    /// Counts things that were checked for a property.
+    /// Adds `count` to the number of checks of `property`.
     pub fn count_checks(&self, property: Property, count: usize) {
         lock(&self.0.findings).count_checks(property, count);
     }
@@ -257,13 +259,13 @@ impl Simulation {
         self.0.violated.get().copied()
     }
 
-    /// Records that the order cannot be checked as a whole, with the reason.
+    /// Records the reason why the complete log cannot be checked.
     pub fn mark_undecided(&self, why: String) {
         self.record(&TraceEvent::Note(&format!("not judged: {why}")));
         self.0.unjudged.get_or_init(|| why);
     }
 
-    /// The reason why the order was not checked as a whole, if it was not.
+    /// Returns the reason why the complete log could not be checked, if it could not.
     #[must_use]
     pub fn unjudged(&self) -> Option<String> {
         self.0.unjudged.get().cloned()

@@ -30,18 +30,18 @@ const WRITERS: usize = 3;
 
 type Configure = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
 
-/// The running workload. Dropping it stops it.
+/// A handle to the running bookkeeping workload. Dropping the handle stops the workload.
 pub(crate) struct Bookkeeping {
     firm: Arc<Firm>,
     task: JoinHandle<()>,
 }
 
-/// The state that outlasts connections.
+/// The workload state that survives reconnections.
 struct Firm {
     ledger: &'static str,
     configure: Configure,
     dice: Dice,
-    /// The first party issues the asset.
+    /// The keys of the three parties. The first party issues the asset.
     keys: [Key; 3],
     is_stopping: AtomicBool,
     mirror: Mutex<Mirror>,
@@ -57,11 +57,11 @@ struct Session {
     asset: Asset,
 }
 
-/// Ends the tasks of a connection with it.
+/// Aborts the tasks of a connection when it is dropped.
 struct Process(TaskGroup);
 
 impl Bookkeeping {
-    /// `configure` adds the nodes to a client.
+    /// Starts the workload. `configure` must add the nodes to a client builder.
     pub(crate) fn start(
         ledger: &'static str,
         dice: Dice,
@@ -74,7 +74,8 @@ impl Bookkeeping {
         Self { task: tokio::spawn(Arc::clone(&firm).run()), firm }
     }
 
-    /// Call this once the faults have ended. Returns why the mirror started again, each time that it did.
+    /// Waits for the workload to finish, and returns the cause of each reset of the mirror. Call this after the faults
+    /// have ended.
     pub(crate) async fn finish(mut self, findings: &mut CheckResults) -> Vec<ErrorKind> {
         self.firm.is_stopping.store(true, Ordering::Relaxed);
         *lock(&self.firm.last_error) = "no call has failed since".to_owned();

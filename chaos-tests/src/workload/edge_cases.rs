@@ -19,7 +19,7 @@ const ALLOCATION_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
 const ONE: Quantity = Quantity::new(1);
 const MAX: Quantity = Quantity::new(i128::MAX);
 
-/// A short sequence of transactions.
+/// A short sequence of valid transactions with extreme amounts or sizes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum EdgeCase {
     HugeCommand,
@@ -30,7 +30,7 @@ pub(crate) enum EdgeCase {
     MixedGroup,
 }
 
-/// Why a case did not finish.
+/// The reason why an edge case did not finish.
 #[derive(Debug)]
 pub(crate) enum Unfinished {
     /// A fault delayed or lost a request.
@@ -43,7 +43,7 @@ pub(crate) struct EdgeClient {
     client: Client,
     dice: Dice,
     at_limit_per_mille: u32,
-    /// The parties of the current case. The first one issues its assets.
+    /// The keys of the current case's parties. The first party issues the assets.
     keys: [Key; 2],
     /// The log size that covers every outcome received.
     acknowledged: Sequence,
@@ -68,7 +68,7 @@ impl EdgeCase {
 }
 
 impl EdgeClient {
-    /// The client must have the option `sign_observed_head`.
+    /// Creates an edge-case client. `client` must have `sign_observed_head` enabled.
     pub(crate) fn new(client: Client, dice: Dice) -> Self {
         Self {
             client,
@@ -147,7 +147,8 @@ impl EdgeClient {
         self.commit(|it| grants.fold(it, TransactionBuilder::under_grant).settle(&on_credit, &[])).await.map(drop)
     }
 
-    /// Every third member pays by command out of what the two members before it issued.
+    /// Submits an atomic group in which every third transaction is a command that spends the funds issued by the two
+    /// before it.
     async fn mixed_group(&mut self, from: Party, to: Party) -> Step {
         let (asset, mut members) = (self.asset(0), Vec::new());
         for number in 0..self.size(Limits::V1.group_members_max) {

@@ -1,4 +1,5 @@
-//! The state that all clients share: parties with their keys, assets, positions that may still be live, open proposals.
+//! The state that all workload clients share: parties with their keys, assets, positions that may still be unspent, and
+//! open proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,7 +24,7 @@ use crate::history::ReportedOutcome;
 const PARTIES: u64 = 6;
 /// Number of assets; each of the first parties issues one.
 const ASSETS: usize = 2;
-/// Number of positions that are remembered. The oldest are dropped first: most of them are spent.
+/// The maximum number of cached positions. The oldest are evicted first, because most of them are spent.
 const POSITIONS_MAX: usize = 60;
 
 /// Number of registers: parties that hold one position each, which is replaced again and again.
@@ -34,7 +35,7 @@ pub(super) const VALIDITY: Duration = Duration::from_secs(3_600);
 /// Initial quantity of the hot position, out of which everybody is paid.
 const HOT_QUANTITY: i128 = 1_000_000_000;
 
-/// The shared state. Clones share it too.
+/// The parties, assets and known outputs from which clients build transactions. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct WorkloadMarket {
     pub(super) dice: Dice,
@@ -42,7 +43,7 @@ pub struct WorkloadMarket {
     pub(super) identity: LedgerIdentity,
     /// How long most transactions stay valid.
     pub(super) validity: Duration,
-    /// Transactions name no head that is older than this log size.
+    /// The smallest log size of a head that transactions may refer to.
     start: Sequence,
     pub(crate) has_references: bool,
     pub(crate) has_joint_commands: bool,
@@ -59,12 +60,12 @@ struct MarketState {
     proposals: Vec<FundedTerms>,
     /// The last known position of each register and of the hot party.
     contended: BTreeMap<Party, (Origin, Position)>,
-    /// The first output of each transaction that competes for such a position. A loser learns only the winner's identifier,
-    /// and finds the new position here.
+    /// The first output of each transaction that competes for a contended position. A losing client learns only the
+    /// winner's transaction id, and looks up the new position here.
     competing: BTreeMap<TransactionId, Position>,
     seen: Option<SeenHead>,
     nonce: u64,
-    /// The terms of the last command that settles, to submit them a second time.
+    /// The terms of the most recent settle command, saved so that they can be submitted again.
     last_terms: Option<Terms>,
 }
 
@@ -102,33 +103,34 @@ impl WorkloadMarket {
         }
     }
 
-    /// The same market with another validity for most transactions.
+    /// Sets the validity period of most transactions.
     #[must_use]
     pub fn with_validity(self, validity: Duration) -> Self {
         Self { validity, ..self }
     }
 
-    /// The same market for clients with another clock.
+    /// Sets the clock that the market's clients use.
     pub(crate) fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
         Self { clock, ..self }
     }
 
-    /// The same market for a ledger that has this protocol version, and perhaps never a later one.
+    /// Restricts the market to the features of `protocol`, because the ledger may never be upgraded.
     #[must_use]
     pub fn for_protocol(self, protocol: Protocol) -> Self {
         Self { has_references: protocol >= Protocol::NOTES, ..self }
     }
 
-    /// The same market without commands that several parties sign, which a private ledger refuses.
+    /// Disables commands with several signers, which a private ledger refuses.
     #[must_use]
     pub fn for_private_ledger(self) -> Self {
         Self { has_joint_commands: false, ..self }
     }
 
-    /// The same market for a running ledger with these settings, whose log before `start` the checks do not know.
+    /// Adapts the market to a running ledger with `settings`, whose log before `start` is unknown to the checks.
     #[must_use]
     pub fn joining(self, start: &Head, settings: &GovernedSettings) -> Self {
-        // A transaction may not outlive the history. The other half allows for clock differences.
+        // A transaction must not outlive the retention period. Using half of the period leaves room for clock
+        // differences.
         let validity =
             settings.keep_history_ms.map_or(VALIDITY, |keep_ms| VALIDITY.min(Duration::from_millis(keep_ms / 2)));
         Self {
@@ -143,7 +145,7 @@ impl WorkloadMarket {
         lock(&self.known)
     }
 
-    /// One of the parties.
+    /// Picks a random trading party.
     ///
     /// # Panics
     /// Never: there is at least one party.
@@ -165,7 +167,7 @@ impl WorkloadMarket {
         *self.dice.pick(&self.assets).expect("there are assets")
     }
 
-    /// The parties that are registers.
+    /// Returns the parties whose single position serves as a register for the linearizability check.
     #[must_use]
     pub fn registers(&self) -> BTreeSet<Party> {
         self.registers.iter().map(SigningKey::party).collect()
@@ -196,7 +198,7 @@ impl WorkloadMarket {
         self.known().contended.get(&self.hot.party()).copied()
     }
 
-    /// Remembers a transaction that competes for a contended position, and the position that would replace it.
+    /// Records a transaction that competes for a contended position, and the position that it would create.
     pub(super) fn compete(&self, id: TransactionId, made: Position) {
         self.known().competing.insert(id, made);
     }
@@ -212,7 +214,8 @@ impl WorkloadMarket {
         all.into_iter().find(|key| key.party() == *party)
     }
 
-    /// A position that existed once. In 3 of 10 cases it stays known, so that another client tries to spend it too.
+    /// Picks a known position, which may already be spent. In 3 of 10 cases it stays in the list, so that another
+    /// client also tries to spend it.
     pub(super) fn some_position(&self) -> Option<(Origin, Position)> {
         let mut known = self.known();
         let found = *self.dice.pick(&known.positions)?;
@@ -229,7 +232,7 @@ impl WorkloadMarket {
         fitting.find(|(_, position)| position.owner == *owner && position.asset == *asset).copied()
     }
 
-    /// A proposal that existed once.
+    /// Picks a known proposal, which may no longer be open.
     pub(super) fn some_proposal(&self) -> Option<FundedTerms> {
         let mut known = self.known();
         let found = self.dice.pick(&known.proposals)?.clone();
@@ -245,7 +248,7 @@ impl WorkloadMarket {
         known.nonce
     }
 
-    /// These terms; in some cases the previous ones instead, which may have settled already.
+    /// Returns `terms`, or sometimes the previous terms, which may have settled already.
     pub(super) fn maybe_repeat(&self, terms: Terms) -> Terms {
         let mut known = self.known();
         match known.last_terms.take().filter(|_| terms.nonce.is_multiple_of(3)) {
@@ -258,14 +261,14 @@ impl WorkloadMarket {
         self.known().seen
     }
 
-    /// Remembers a head that a client saw.
+    /// Records a head that a client has observed.
     pub fn see(&self, head: &Head) {
         if head.size >= self.start {
             self.known().seen = Some(SeenHead { size: head.size, log_root: head.log_root });
         }
     }
 
-    /// Remembers the outputs of committed transactions.
+    /// Records the outputs of committed transactions.
     pub fn learn(&self, members: &[Transaction], answers: &[Option<ReportedOutcome>]) {
         for (member, answer) in members.iter().zip(answers) {
             if let Some(ReportedOutcome::Sequenced(record)) = answer {

@@ -5,7 +5,8 @@
 //! a client that tries all earlier keys ┼─► connection ─► cluster
 //! SDK accounts that pay and swap ──────┘        └─► history ─► check::policies
 //! ```
-//! The clients do not judge responses. They repeat every valid request until it succeeds, and send each invalid one once.
+//! The clients do not check responses themselves. They retry every valid request until it succeeds, and send each
+//! invalid request once.
 
 mod keys;
 mod connection;
@@ -107,7 +108,8 @@ async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: Owner, repl
     Box::pin(owner.take(OwnerStep::Recover)).await;
 }
 
-/// Prefers the newest keys, so that its requests race with their rotation.
+/// Repeatedly sends requests with previously used keys. Prefers the newest keys, so that the requests race with their
+/// rotation.
 async fn keep_trying_old_keys(connection: Arc<PolicyConnection>) {
     while connection.is_running() {
         sleep(connection.dice.pause(&THINK_TIME) / 2).await;

@@ -1,7 +1,8 @@
 //! Traders who swap in one transaction with the SDK's strategies: two at a time over a channel, or jointly in one process.
 //!
-//! Some never submit what the other has signed, some offer the same terms again, and one cheats. The model (`swaps/books.rs`)
-//! knows only what was agreed, what each was told, and the committed transactions.
+//! Some traders never submit a transaction that the counterparty has signed, some offer the same terms again, and one
+//! cheats. The model (`swaps/books.rs`) knows only the agreed terms, the results reported to each trader, and the
+//! committed transactions.
 
 mod books;
 mod cheat;
@@ -21,19 +22,19 @@ use crate::dice::{Dice, lock};
 use books::SwapBooks;
 use cheat::Cheat;
 
-/// Each has a party of its own.
+/// The SDK strategies under test. Each strategy has its own party.
 const STRATEGIES: [&str; 6] = ["serial", "batching:20", "per-position:5", "bookkeeping:5", "shards:4:5", "p99:8:5"];
-/// Number of swaps, or bursts of swaps, at a time.
+/// The number of swaps, or bursts of swaps, that run concurrently.
 const TRADERS: usize = 4;
 const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(200);
 /// How long a message between two parties takes.
 const CHANNEL_DELAY: std::ops::RangeInclusive<Duration> = Duration::ZERO..=Duration::from_millis(60);
-/// Short, so that offers expire within a run.
+/// The validity period of an offer. It is short, so that offers expire within a run.
 const VALIDITY: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(4);
 /// Initial quantity of each party's assets.
 const HOLDING: i128 = 1_000_000_000;
-/// How long it may take after the last fault until every party has swapped, and nothing is claimed.
+/// The time after the last fault within which every party must have swapped and every claim must be released.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
@@ -49,7 +50,7 @@ pub(crate) struct SwapTraders {
     client: Client,
     dice: Dice,
     traders: Vec<SwapTrader>,
-    /// Each party with the next one, and with the next two.
+    /// The groups that swap jointly: each party with the next party, and each party with the next two.
     circles: Vec<(Vec<Party>, JointSwaps)>,
     cheat: Cheat,
     assets: [AssetType; 2],
@@ -89,7 +90,7 @@ impl SwapTraders {
         Ok(Arc::new(Self { client, dice, traders, circles, cheat, assets, books }))
     }
 
-    /// Lets everybody swap until the run ends.
+    /// Runs random swaps while `is_running` returns true.
     pub(crate) async fn trade(self: Arc<Self>, goes_on: impl Fn() -> bool) {
         join_all((0..TRADERS).map(|_| self.keep_trading(&goes_on))).await;
     }
@@ -126,7 +127,7 @@ impl SwapTraders {
         terms
     }
 
-    /// A reference of the party for these terms. A few repeat.
+    /// Returns and records the party's reference for `terms`. A few references are deliberately reused.
     fn reference(&self, terms: &Terms, party: Party) -> SettlementReference {
         let number = if terms.nonce.is_multiple_of(16) { terms.nonce % 3 } else { terms.nonce };
         let reference: SettlementReference =
@@ -139,7 +140,8 @@ impl SwapTraders {
         SwapOptions::default().valid_for(VALIDITY).with_reference(self.reference(terms, swapper.party()))
     }
 
-    /// One swap over a channel. If the party that offers `vanishes`, it never submits. Returns whether both were told that it settled.
+    /// Runs one swap over a channel. With `abandons`, the offering party never submits. Returns whether the SDK
+    /// reported a settlement to both parties.
     async fn swap(&self, offering: &Swapper, accepting: &Swapper, terms: &Terms, vanishes: bool) -> bool {
         let Ok(open) = offering.offer(terms.clone(), &self.options(terms, offering)).await else { return false };
         let offer = SwapOffer::decode(&open.offer().encode()).expect("it was just encoded");
@@ -171,7 +173,7 @@ impl SwapTraders {
         }
     }
 
-    /// A burst of swaps in one circle, in both directions.
+    /// Submits a burst of joint swaps within one group of parties, in both directions.
     async fn swap_jointly(&self) {
         let Some((parties, swaps)) = self.dice.pick(&self.circles) else { return };
         let mut parties = parties.clone();
@@ -212,8 +214,8 @@ impl SwapTraders {
         }
     }
 
-    /// Compares the traders' books with the committed transactions. Those from place `ordered` on may have been sent again after
-    /// the run, so they do not contradict a failure.
+    /// Compares the traders' records with the committed transactions. Transactions at or after log position `log_size`
+    /// may have been resubmitted after the run, so they do not contradict a reported failure.
     pub(crate) fn check(&self, committed: &[(Sequence, Body)], ordered: Sequence, findings: &mut CheckResults) {
         lock(&self.books).check(committed, ordered, findings);
     }

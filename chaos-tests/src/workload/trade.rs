@@ -12,12 +12,14 @@ use super::market::{FundedTerms, VALIDITY, WorkloadMarket};
 
 /// How long the few transactions stay valid that are meant to expire.
 const SHORT_VALIDITY: Duration = Duration::from_millis(1_500);
-/// One payment or proposal in so many has a reference.
+/// One in every `REFERENCED_EVERY` payments or proposals has a reference.
 const REFERENCED_EVERY: u64 = 7;
-/// Each party has so few references that it repeats them, also across snapshots and pruning.
+/// The number of distinct references per party. It is small, so that references repeat, including across snapshots and
+/// pruning.
 const REFERENCES: u64 = 8;
 
-/// A kind of transaction that a client may submit. If the market lacks what a kind needs, the client issues an asset instead.
+/// A kind of transaction that a client may submit. If the market has no suitable input for a kind, the client issues an
+/// asset instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TradeKind {
     /// New supply for some party.
@@ -44,7 +46,7 @@ pub enum TradeKind {
     Forgery,
 }
 
-/// The kinds to draw from; their share here is their frequency.
+/// The transaction kinds to draw from. Each kind is repeated according to its frequency.
 const MIX: [TradeKind; 31] = [
     TradeKind::Issue,
     TradeKind::Issue,
@@ -80,7 +82,7 @@ const MIX: [TradeKind; 31] = [
 ];
 
 impl WorkloadMarket {
-    /// The next work of a client: one submission, or several that race each other.
+    /// Draws a client's next submission, or several submissions that race each other.
     #[must_use]
     pub fn draw(&self) -> Vec<Vec<Transaction>> {
         self.draw_of(&MIX)
@@ -327,7 +329,7 @@ impl WorkloadMarket {
         body
     }
 
-    /// A time from now on, by the client's own clock, which is correct.
+    /// Returns the time that is `time` from now, by the client's clock, which is correct.
     fn time_in(&self, time: Duration) -> LogTime {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         LogTime::from_unix_millis(self.clock.unix_millis().saturating_add(millis))

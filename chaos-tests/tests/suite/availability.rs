@@ -16,10 +16,12 @@ use crate::simulation::simulate_many;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// For each second of a window, the second in which the transaction that commits then was submitted.
+/// Maps each second of a window to the second in which the transaction that commits then was submitted, or to `None` if
+/// nothing commits.
 type Commits = fn(u32) -> Option<u32>;
 
-/// Observes a fault of at least three seconds, with this client and another one that always commits.
+/// Returns whether the availability check passes for a fault of at least three seconds, with one client that follows
+/// `commits` and another that always commits.
 async fn is_available(route: ClientRoute, commits: Commits) -> bool {
     let (began, mut tasks) = (Instant::now(), JoinSet::new());
     let monitor = AvailabilityMonitor::new(began, Duration::ZERO);

@@ -1,4 +1,4 @@
-//! Searches for planted bugs: runs seed after seed until the intended check finds the bug.
+//! Searches for injected bugs by running seeds until the intended check detects each bug.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -6,21 +6,21 @@ use std::thread;
 use chaos_tests::SeedReport;
 use chaos_tests::check::{Property, PropertyViolation};
 
-/// A planted bug to find.
+/// An injected bug, and the check that is expected to detect it.
 pub(crate) struct BugSearch {
     pub(crate) name: String,
     /// A description of the bug.
     pub(crate) sentence: &'static str,
-    /// The layer that has to find it.
+    /// The test layer that must detect the bug.
     pub(crate) layer: &'static str,
-    /// At least one of these properties has to be violated; any other violation is an accident.
+    /// The properties of which at least one must be violated. Other violations do not count as a detection.
     pub(crate) found_by: &'static [Property],
-    /// Words that the violation has to contain; empty if the property alone is specific enough.
+    /// Text that the violation message must contain, or empty if the property alone is specific enough.
     pub(crate) words: &'static str,
-    /// Words of a check in the product that stops a node because of this very bug, which counts as well. If a node panics, or
-    /// stops for any other reason, that is an accident.
+    /// Messages of production checks that stop a node because of this bug, which also counts as a detection. A panic,
+    /// or a stop for any other reason, does not count.
     pub(crate) stopped_by: &'static [&'static str],
-    /// Number of seeds within which it has to be found.
+    /// The number of seeds within which the bug must be detected.
     pub(crate) seeds: u64,
     /// Runs a seed with the bug.
     pub(crate) simulate: Box<dyn Fn(u64) -> SeedReport + Sync>,
@@ -79,7 +79,7 @@ impl BugSearch {
 /// Searches for all bugs on every core, and prints a row for each.
 ///
 /// # Panics
-/// If one is not found.
+/// If any bug is not detected.
 pub(crate) fn find_bugs(searches: &[BugSearch]) {
     assert!(!searches.is_empty(), "no bug has such a name");
     let next = AtomicUsize::new(0);

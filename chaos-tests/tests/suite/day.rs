@@ -1,4 +1,4 @@
-//! Desks keep instructions over a midnight on simulated clusters, and a naive model checks what settles.
+//! Desks queue instructions across midnight on simulated clusters, and a reference model checks every settlement.
 
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 

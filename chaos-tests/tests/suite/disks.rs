@@ -1,4 +1,4 @@
-//! The simulated disks keep what a disk has to keep, and lose only what it may lose.
+//! Tests that simulated disks preserve synced writes, and lose only data that a real disk may lose.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -9,7 +9,7 @@ use chaos_tests::{PlantedBug, SimulationOptions, simulate};
 use crate::bug_search::{BugSearch, find_bugs};
 use crate::planted_bugs::search_for;
 
-/// Six edge cases, and a slow prover.
+/// The number of conditions that the seeds must cover: six edge cases and a slow prover.
 const CONDITIONS: usize = 7;
 
 #[test]

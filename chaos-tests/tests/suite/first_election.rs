@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 use crate::three_nodes::ThreeNodes;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// A setting that no node starts with. It stands for any commit.
+/// A retention period that no node starts with. Tests commit it as a recognisable write.
 const KEPT_MS: Option<u64> = Some(77 * 86_400_000);
 
-/// Whether a commit survives that only two nodes have: one is rolled back, and the other starts last.
+/// Whether a commit that only two nodes have stored survives when one of them is rolled back and the other starts last.
 async fn commit_survives(seed: u64, first_election_grace: Duration) -> bool {
     let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(seed, first_election_grace).await;
     sleep(SECOND).await;
@@ -60,7 +60,7 @@ fn a_delayed_heartbeat_does_not_let_an_old_copy_win() {
     }
 }
 
-/// The injected bug for the tests above.
+/// Disables the first-election grace period, to confirm that the other tests in this file can fail.
 #[test]
 fn without_the_wait_for_other_voters_the_commit_is_lost() {
     let mut lost = 0;

@@ -1,4 +1,5 @@
-//! Tests the checks with bugs in production code, which exist only in builds with the feature `planted`.
+//! Tests that the checks detect bugs that are injected into production code. The bugs exist only in builds with the
+//! feature `injected-bugs`.
 
 use std::env;
 
@@ -9,7 +10,7 @@ use chaos_tests::sim::thief::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use flaws::Flaw;
 
-/// Restricts the test to the bugs with these names, which commas separate.
+/// The environment variable that restricts the test to a comma-separated list of bug names.
 const ONLY_VARIABLE: &str = "SERIATIM_SIM_BUG";
 
 fn is_wanted(search: &BugSearch) -> bool {
@@ -19,11 +20,11 @@ fn is_wanted(search: &BugSearch) -> bool {
 /// The check that has to find a bug.
 struct ExpectedDetection {
     found_by: &'static [Property],
-    /// Words of a check in the product that stops a node because of the bug.
+    /// Messages of production checks that stop a node because of the bug.
     stopped_by: &'static [&'static str],
-    /// Number of seeds within which it has to be found.
+    /// The number of seeds within which the bug must be detected.
     seeds: u64,
-    /// The kinds of faults to run it with; if empty, those that each seed draws.
+    /// The fault kinds with which to run the bug. If empty, each seed draws its own.
     kinds: &'static [SimFault],
     desks: bool,
 }
@@ -32,12 +33,13 @@ const fn by(found_by: &'static [Property], seeds: u64) -> Option<ExpectedDetecti
     Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds: &[], desks: false })
 }
 
-/// For a bug that needs several faults of these kinds, and hardly shows among others.
+/// Expects detection with only `kinds` enabled, for a bug that needs several such faults and rarely appears among
+/// others.
 const fn by_kinds(kinds: &'static [SimFault], found_by: &'static [Property], seeds: u64) -> Option<ExpectedDetection> {
     Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds, desks: false })
 }
 
-/// For a bug that firms with desks have to find.
+/// Expects detection by the simulation with desks.
 const fn by_desks(kinds: &'static [SimFault], found_by: &'static [Property]) -> Option<ExpectedDetection> {
     Some(ExpectedDetection { found_by, stopped_by: &[], seeds: 200, kinds, desks: true })
 }
@@ -50,10 +52,11 @@ const fn by_check(
     Some(ExpectedDetection { found_by, stopped_by, seeds, kinds: &[], desks: false })
 }
 
-/// The check that has to find a bug in a simulation. `None` if another layer does (`planted_bugs_are_found_here`):
-/// a lost truncation does harm only if a crash hits a window of milliseconds;
-/// openraft itself ignores an old snapshot, and `sequencer/src/durability.rs` finds the bug without openraft;
-/// in simulations, validators of an earlier set are honest, and nobody forges a prover's chain.
+/// Returns the check that must detect a bug in a simulation, or `None` if another test layer detects it
+/// (`injected_bugs_are_detected`). Simulations cannot detect these bugs:
+/// - A lost truncation does harm only if a crash hits a window of milliseconds.
+/// - openraft itself ignores an old snapshot, so `sequencer/src/durability.rs` finds that bug without openraft.
+/// - Simulated validators of an earlier set are honest, and nothing forges a prover's chain.
 const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
     match flaw {
         Flaw::AppendBeforeSync => by(&[EqualReplicas, Acknowledgements], 60),
@@ -102,13 +105,13 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
         Flaw::ConfinementIgnored => by_desks(&[], &[Property::Privacy]),
-        // private ledgers show these: see `PRIVATE`
+        // Simulations of private ledgers detect these bugs. See `PRIVACY_BUGS`.
         Flaw::PassUnverified
         | Flaw::OthersTermsShown
         | Flaw::OthersRecordsShown
         | Flaw::CounterpartiesMixed
         | Flaw::BalanceShown => None,
-        // settlement days show these: see `KEPT`
+        // Settlement day simulations detect these bugs. See `SETTLEMENT_DAY_BUGS`.
         Flaw::SettledBeforeDate
         | Flaw::StopAnsweredAtOnce
         | Flaw::AuthorApproves
@@ -193,17 +196,17 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         | Flaw::StoredPoliciesOverlooked => None,
         // the restore hold has its own scenario
         Flaw::RestoreNotHeld => None,
-        // those who swap find these: see `SWAPPED`
+        // The swap workload detects these bugs. See `SWAP_BUGS`.
         Flaw::SwapNetUnchecked | Flaw::AcceptanceGivenUp => None,
-        // applications on the settlement API find these: see `SDK`
+        // Applications on the settlement API detect these bugs. See `SDK_BUGS`.
         Flaw::RepeatNotLookedUp
         | Flaw::RepeatContentUnchecked
         | Flaw::NotAfterIgnored
         | Flaw::CursorSkipsRestOfBatch
         | Flaw::PaymentWithoutReference => None,
-        // see `BOOKS`
+        // The bookkeeping workload detects these bugs. See `BOOKKEEPING_BUGS`.
         Flaw::ChangeWithoutEvent | Flaw::BalanceCursorReadFirst => None,
-        // a thief finds these: see `STOLEN`
+        // The simulated attacker exposes these bugs. See `GOVERNANCE_BUGS`.
         Flaw::UnsignedChangeApplied
         | Flaw::OneGovernorSuffices
         | Flaw::ChangeOfAnyEpoch
@@ -231,8 +234,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
     }
 }
 
-/// Bugs that the provers have to find on their own too: they judge by their own rules, and refuse to attest. With the number
-/// of seeds within which they have to.
+/// Bugs that the provers must also detect independently, by refusing to attest, each with the maximum number of seeds.
 const PROVED: [(Flaw, u64); 5] = [
     (Flaw::StaleInputs, 200),
     (Flaw::ConflictsUnlinked, 200),
@@ -241,7 +243,8 @@ const PROVED: [(Flaw, u64); 5] = [
     (Flaw::ReferenceUsedAgain, 200),
 ];
 
-/// Bugs that a thief with one key has to find on a ledger with governors, with the check and its words.
+/// Bugs that an attacker with one stolen key must expose on a governed ledger, each with the expected properties and
+/// message.
 const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
     (Flaw::UnsignedChangeApplied, StolenKey::Node, &[Governors], "that no governor has signed"),
     (Flaw::OneGovernorSuffices, StolenKey::Governor, &[Governors], "that 1 of the 2 required governors"),
@@ -256,7 +259,7 @@ const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
     (Flaw::SnapshotUnvouched, StolenKey::Node, &[Authority], "has installed a forged snapshot"),
 ];
 
-/// Bugs that parties who swap in one transaction have to find, with the check and its words.
+/// Bugs that the swap workload must detect, each with the expected properties and message.
 const SWAPPED: [(Flaw, &[Property], &str); 2] = [
     (Flaw::SwapNetUnchecked, &[AsWritten], "differs from the terms"),
     (Flaw::AcceptanceGivenUp, &[TrueAnswers], "that a swap failed"),
@@ -268,7 +271,7 @@ fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -
     BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
 }
 
-/// Bugs that a mirror of accounts has to find.
+/// Bugs that the bookkeeping workload must detect, each with the expected properties and message.
 const BOOKS: [(Flaw, &[Property], &str); 2] = [
     (Flaw::ChangeWithoutEvent, &[Property::Balances], "add up to"),
     (Flaw::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
@@ -278,7 +281,7 @@ fn books(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
     BugSearch { layer: "books", simulate: with_flaw(bug.0, crate::sdk::with_books), ..sdk(bug) }
 }
 
-/// Bugs that applications on the settlement API have to find, with the check and its words.
+/// Bugs that applications on the settlement API must detect, each with the expected properties and message.
 const SDK: [(Flaw, &[Property], &str); 6] = [
     (Flaw::SubscriberSkipsBatch, &[Delivery], "the stream skipped"),
     (Flaw::RepeatNotLookedUp, &[TrueAnswers], "the reference had been used before the call"),
@@ -294,7 +297,7 @@ fn sdk((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> Bu
     BugSearch { name, sentence, layer: "applications", found_by, words, stopped_by: &[], seeds: 40, simulate }
 }
 
-/// Bugs that show on private ledgers, with the words of the check, and whether it takes desks.
+/// Bugs that appear on private ledgers, each with the expected message and whether the simulation needs desks.
 const PRIVATE: [(Flaw, &str, bool); 5] = [
     (Flaw::PassUnverified, "shows an outsider", false),
     (Flaw::OthersTermsShown, "ListProposals by terms shows an outsider", false),
@@ -309,7 +312,7 @@ fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
     BugSearch { name, sentence, layer: "private ledgers", found_by, words, stopped_by: &[], seeds: 100, simulate }
 }
 
-/// Bugs that a settlement day has to find, with the check and its words.
+/// Bugs that the settlement day simulation must detect, each with the expected properties and message.
 const KEPT: [(Flaw, &[Property], &str); 25] = [
     (Flaw::MarkerSecretRederived, &[AsWritten], "settles after a rotation"),
     (Flaw::RepeatedHoldUnmarked, &[AsWritten], "after a repeated hold"),
@@ -406,7 +409,7 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
     }
 }
 
-/// The generator has to find both a stall and a needless election without a scenario.
+/// Randomly generated impairments must expose both a stall and a needless election, without a scripted scenario.
 #[test]
 fn generated_impairments_find_bugs_in_the_rules_about_progress() {
     let search = |(flaw, words): (Flaw, &'static str)| {

@@ -1,4 +1,4 @@
-//! Simulates ledgers with governors, and thieves with stolen keys.
+//! Simulates governed ledgers and attackers with stolen keys.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::simulation::{seeds, simulate_many};
 use crate::three_nodes::ThreeNodes;
 
-/// A short run in which only the thief and the governors disturb the clients.
+/// Returns the options of a short run without faults, in which only the attacker and the governors disturb the clients.
 pub(crate) fn calm(seed: u64, governors: bool, stolen: &[StolenKey]) -> SimulationOptions {
     SimulationOptions { governors, stolen: stolen.to_vec(), faults: false, steps: 8, ..SimulationOptions::new(seed) }
 }
@@ -31,7 +31,8 @@ fn assert_done(reports: &[SeedReport], wanted: &[&str]) {
     }
 }
 
-/// Runs calm seeds until the thief has done its usual things and `wanted`, at least `count` of them, and one with faults.
+/// Asserts that one stolen key achieves nothing. Runs at least `count` fault-free seeds, until the usual tallies and
+/// `expected_tallies` have all occurred, and then one seed with faults.
 fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
     let usual = [
         "a forged transaction is in the log",
@@ -42,7 +43,7 @@ fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
     ];
     let wanted = [wanted, &usual].concat();
     let mut reports = simulate_many(count, &calm(1, true, &[key]));
-    // what one seed does changes with every change of timing
+    // Any change in timing changes the actions of a seed, so try further seeds if necessary.
     for seed in count + 1..count + 10 {
         if wanted.iter().all(|what| was_done(&reports, what)) {
             break;
@@ -110,9 +111,9 @@ fn a_stolen_validator_prover_or_governor_steals_nothing() {
     }
 }
 
-/// Asserts that the model sees a forged transaction, and that a prover refutes it by its name.
+/// Asserts that the model detects a forged transaction, and that a prover's alarm names that transaction.
 fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
-    // the governors may replace a stolen key before the thief has used it
+    // The governors may replace a stolen key before the attacker has used it.
     for report in (2..=6).map(|seed| simulate(&calm(seed, governors, stolen))).filter(|report| !report.is_sound()) {
         let of = |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.what);
         let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" took effect with invalid signatures"));
@@ -122,7 +123,7 @@ fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
         if alarm.contains(name) {
             return;
         }
-        // a prover stops at the first forgery in the order, also if that lost a race and stole nothing
+        // A prover stops at the first forgery in the log, even if that transaction lost a race and stole nothing.
         let number = |text: &str| text.trim_start_matches("batch ").split(':').next()?.parse::<u64>().ok();
         assert!(number(alarm).is_some() && number(alarm) <= number(batch) && alarm.contains("is false"), "{report}");
     }
@@ -144,7 +145,8 @@ fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
     assert_theft_is_refuted(true, &[Governor, Governor]);
 }
 
-/// The node that takes the appointment checks the members too, but they can change before the leader orders it.
+/// The node that receives the appointment also checks the membership, but the membership can change before the leader
+/// sequences the appointment.
 #[test]
 #[ignore = "long"]
 fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {

@@ -1,4 +1,5 @@
-//! Tests of the checks and of the simulator, and simulations. They are one binary, because each links the whole system.
+//! Tests of the checks and the simulator, and the simulations themselves. They share one binary, because every test
+//! binary links the whole system.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 

@@ -1,4 +1,5 @@
-//! Tests the checks: each planted bug of the simulated environment is found by its check, within a number of seeds.
+//! Tests that each bug injected into the simulated environment is detected by its intended check, within a limited
+//! number of seeds.
 
 use crate::bug_search::{BugSearch, Detection, find_bugs};
 use chaos_tests::{PlantedBug, SeedReport, SimulationOptions, simulate};

@@ -1,4 +1,4 @@
-//! Private ledgers: members settle with their passes through faults, and an outsider learns nothing.
+//! On private ledgers, parties settle with their read credentials despite faults, and an outsider learns nothing.
 
 use chaos_tests::SimulationOptions;
 use chaos_tests::check::Property;

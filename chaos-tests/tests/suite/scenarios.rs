@@ -1,6 +1,7 @@
 //! Scripted simulations of corruption, repair, exclusion and distant sites, for orders of events that random faults rarely produce.
 //!
-//! Each scenario returns what went wrong. In a build with injected bugs, every guard is removed in turn, and its scenario has to fail.
+//! Each scenario returns an error message if it fails. In a build with injected bugs, each safeguard is disabled
+//! separately, and its scenario must then fail.
 
 mod checkpoints;
 mod exclusion;
@@ -31,12 +32,13 @@ const SECOND: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(5);
 /// Every scenario runs with these seeds.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
-/// A setting that no node starts with. It stands for any commit.
+/// A retention period that no node starts with. Scenarios commit it as a recognisable write.
 const MARKER: Option<u64> = Some(77 * 86_400_000);
 
 type Verdict = Result<(), String>;
 
-/// Defines a test for each scenario, with the injected bugs that it has to find and the words with which it has to fail.
+/// Defines a test for each scenario, with the injected bugs that it must detect and the error message expected for
+/// each.
 macro_rules! scenarios {
     ($($name:ident $(, $flaw:ident => $words:literal)*;)+) => {
         mod passes {
@@ -141,7 +143,7 @@ impl Scenario {
         committed.map_err(|fault| format!("nothing commits: {fault}"))
     }
 
-    /// Waits until these nodes run on intact tables with the marker.
+    /// Waits until all of `nodes` run on intact tables and have applied the marker setting.
     async fn converges(&self, nodes: &[NodeId]) -> Verdict {
         self.eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id))).await?;
         let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER;
@@ -189,7 +191,7 @@ impl Scenario {
         self.no_violation().and(require(is_met, otherwise))
     }
 
-    /// Fails if something happens within 15 seconds.
+    /// Fails with `failure_message` if `condition` becomes true within 15 seconds.
     async fn never(&self, what: &str, happens: impl Fn() -> bool) -> Verdict {
         let has_happened = within(SECOND * 15, happens).await;
         self.no_violation().and(require(!has_happened, what))

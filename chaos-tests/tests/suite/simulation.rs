@@ -11,21 +11,22 @@ use chaos_tests::sim::fault::SimFault;
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use clap::ValueEnum;
 
-/// Default number of seeds; the variable sets another one.
+/// The default number of seeds, which `SERIATIM_SIM_SEEDS` overrides.
 const SEEDS: u64 = 48;
 const SEEDS_VARIABLE: &str = "SERIATIM_SIM_SEEDS";
-/// Seeds whose trace hashes this process is to print, as the child of a test.
+/// The environment variable that lists the seeds whose trace hashes a child test process prints.
 const CHILD_VARIABLE: &str = "SERIATIM_SIM_CHILD";
-/// Minimum amount of simulation for this many seeds; for fewer seeds, proportionally less.
+/// The minimum simulated time, faults and operations for a run of 2,000 seeds. The minimums scale with the number of
+/// seeds.
 const MINIMUMS: Minimums = Minimums { seeds: 2_000, hours: 10, faults: 60_000, operations: 800_000 };
 
-/// Below this number of seeds, the averages say nothing.
+/// The smallest run for which the minimums are checked. Averages over fewer seeds are not meaningful.
 const SEEDS_FOR_MINIMUMS: u64 = 200;
 
-/// Kinds of faults to run alone, with the number of seeds in a run of at least [`MINIMUMS`]' seeds. That is more than ten times
-/// what the rarest planted bug needs that is only found this way.
+/// The fault kinds that are also run alone, each with its number of seeds in a full-size run (see [`MINIMUMS`]). The
+/// counts are more than ten times those needed for the rarest injected bug that is only found this way.
 const ONE_KIND: [(SimFault, u64); 2] = [(SimFault::SplitVote, 900), (SimFault::JumpClock, 40)];
-/// Number of seeds for these kinds in a smaller run.
+/// The number of seeds for each fault kind that is run alone, in a run that is not full-size.
 const ONE_KIND_FEW: u64 = 20;
 
 struct Minimums {
@@ -43,7 +44,7 @@ pub(crate) fn seeds() -> u64 {
 /// Runs the seeds from 1 on, on every core, with these options. Prints a failing seed at once.
 ///
 /// # Panics
-/// If one of them fails.
+/// If any seed fails.
 pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<SeedReport> {
     let next = AtomicU64::new(1);
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -115,8 +116,8 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
     );
 }
 
-/// Some errors need several faults of one kind and hardly show among others: those of a vote that is not durable, and the
-/// effect of a clock that is far off on log time.
+/// Some bugs need several faults of one kind and rarely appear among other faults, such as a vote that is not durable,
+/// or a badly wrong clock that affects log time.
 #[test]
 #[ignore = "long; nightly"]
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
@@ -128,7 +129,8 @@ fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     }
 }
 
-/// A fault that waits for its moment has to give up when faults end, because nothing repairs a link that it cuts later.
+/// A fault that waits for a trigger must give up when the faults end, because nothing would repair a link that it cut
+/// later.
 #[test]
 #[ignore = "long"]
 fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
@@ -178,9 +180,9 @@ fn seeds_that_failed_once_stay_sound() {
 #[test]
 #[ignore = "long"]
 fn every_property_has_a_count_of_checks() {
-    // in seed 1, the network is too bad for any read to be answered
+    // Seed 1 is skipped, because its network is too unreliable for any read to get a response.
     let reports = (2..=6).map(|seed| simulate(&SimulationOptions::new(seed)));
-    // an undecided run says that it has left checks out
+    // An undecided run has skipped some checks.
     let reports: Vec<SeedReport> = reports.filter(|report| report.unjudged.is_none()).collect();
     assert!(reports.len() >= 4, "only {} of five runs were judged", reports.len());
     for property in Property::ALL.into_iter().filter(|property| *property != Property::Attestations) {
@@ -198,7 +200,8 @@ fn a_stranger_without_an_incarnation_is_not_taken_for_an_empty_node() {
     assert_eq!(report.findings.violations(), [], "{report}");
 }
 
-/// One in a hundred of the seeds in CI: enough to include everything that a trace may depend on, such as provers.
+/// Returns every hundredth seed of the CI run, which is enough to cover everything that a trace may depend on, such as
+/// provers.
 fn compared_seeds() -> Vec<u64> {
     (0..20).map(|number| 1 + 100 * number).collect()
 }

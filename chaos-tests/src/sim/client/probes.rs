@@ -13,7 +13,7 @@ use crate::history::{ClientCall, ReportedOutcome, Ticket};
 use crate::workload::{WorkloadMarket, decoded};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// The same deadline as the clients of real processes have.
+/// The deadline of a probe, which is the same as in fault tests with real processes.
 const PROBE_DEADLINE: Duration = Duration::from_secs(8);
 const DIRECT_CLIENTS: usize = 2;
 
@@ -68,12 +68,12 @@ impl SimClient {
         }
     }
 
-    /// The same client on another market.
+    /// Returns a clone of this client that trades on `market`.
     pub(in crate::sim) fn on_market(&self, market: WorkloadMarket) -> Self {
         Self { market, ..self.clone() }
     }
 
-    /// Submits to each of these nodes in turn, whether or not it is ready.
+    /// Submits to `nodes` in round-robin order, whether or not they are ready.
     pub(in crate::sim) async fn probe_nodes(
         self,
         nodes: Vec<NodeId>,
@@ -92,7 +92,8 @@ impl SimClient {
         }
     }
 
-    /// Submits one wide transaction to these nodes in turn. Returns whether one of them reported its commit.
+    /// Submits one issuance with many receivers to each of `nodes` until its outcome is known. Returns whether a node
+    /// reported that it committed.
     pub(in crate::sim) async fn commits_wide_issue(
         &self,
         receivers: u16,

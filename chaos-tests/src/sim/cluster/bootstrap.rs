@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::SimCluster;
 use crate::check::Property;
 
-/// How long founding the cluster may take; no fault is active then.
+/// The time limit for bootstrapping the cluster. No faults are injected during that time.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl SimCluster {

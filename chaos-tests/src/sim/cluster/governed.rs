@@ -1,4 +1,4 @@
-//! Changes a cluster as the operator of a ledger with governors does: by signed changes, through the nodes' API.
+//! Reconfigures a governed ledger as its operator would, by submitting signed changes through the nodes' API.
 
 use std::time::Duration;
 
@@ -20,21 +20,22 @@ use crate::sim::governors::{Appointment, Governors, prepare};
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause before an operator tries again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Attempts at the appointment when no fault is active.
+/// The maximum number of attempts to appoint the governors while no fault is active.
 const APPOINTMENT_ATTEMPTS: usize = 50;
 
 impl SimCluster {
-    /// Those who govern the ledger, now or later.
+    /// Returns the ledger's governors, which may not have been appointed yet.
     pub(in crate::sim) fn governors(&self) -> Option<&Governors> {
         self.0.governors.as_ref()
     }
 
-    /// Whether a running replica has applied their appointment.
+    /// Whether a running replica has applied the appointment of the governors.
     pub(in crate::sim) fn has_governors(&self) -> bool {
         self.replicas().iter().any(|(_, replica)| replica.state().governed_settings().is_some())
     }
 
-    /// Calls a node. `None` if it does not answer in time; it then drops the call, as after a broken connection.
+    /// Calls a node's API. Returns `None` if the node does not respond in time. The node then drops the call, as it
+    /// would after a broken connection.
     pub(in crate::sim) fn call<T, F>(&self, id: NodeId, call: impl FnOnce(Api) -> F) -> BoxFuture<'static, Option<T>>
     where
         T: Send + 'static,
@@ -44,20 +45,21 @@ impl SimCluster {
         async move { timeout(CALL_TIMEOUT, served?).await.ok()?.ok()?.ok() }.boxed()
     }
 
-    /// A node in service that runs.
+    /// Picks a random node that is in service, running and not suspended.
     pub(in crate::sim) fn some_running(&self) -> Option<NodeId> {
         let running: Vec<NodeId> =
             self.replicas().into_iter().map(|(id, _)| id).filter(|id| !self.is_suspended(*id)).collect();
         self.0.world.pick(&running).copied()
     }
 
-    /// The settings, as some node confirms them.
+    /// Reads the governed settings from a random node, with linearizable consistency.
     pub(in crate::sim) async fn governance(&self) -> Option<GovernanceStatus> {
         let read = |api: Api| async move { api.governance(None, Consistency::Linearizable).await };
         Some(self.call(self.some_running()?, read).await?.ok()?.0)
     }
 
-    /// Submits a change to some node. `Some` if the node says that it has taken effect, which is checked.
+    /// Submits a signed change to a random node. Returns `Some` if the node reports that the change took effect, and
+    /// checks that report.
     pub(in crate::sim) async fn submit_change(&self, signed: SignedChange, submitter: Submitter) -> Option<()> {
         let change = signed.change.clone();
         let submit = move |api: Api| async move { api.submit_change(&signed, submitter).await };
@@ -70,7 +72,7 @@ impl SimCluster {
         Some(())
     }
 
-    /// Has the governors sign a change, which takes a moment, and submits it.
+    /// Signs a change with the governors' keys and submits it after a short delay.
     pub(in crate::sim) async fn sign_and_submit(&self, change: GovernedChange) -> Option<()> {
         let governors = self.governors()?;
         let submitter = if change.before.has_governors() { Submitter::Anybody } else { Submitter::Operator };
@@ -81,14 +83,15 @@ impl SimCluster {
         Some(())
     }
 
-    /// One attempt to have the settings as `edit` leaves them. `None` if it fails, or there are no governors yet.
+    /// Makes one attempt to apply `edit` to the governed settings. Returns `None` if the attempt fails or there are no
+    /// governors yet.
     pub(in crate::sim) async fn govern(&self, edit: impl FnOnce(&mut GovernedSettings) + Send) -> Option<()> {
         let mut change = prepare(&self.governance().await.filter(|status| status.settings.has_governors())?);
         edit(&mut change.after);
         if change.after == change.before { Some(()) } else { self.sign_and_submit(change).await }
     }
 
-    /// One attempt to appoint the first governors, unless there are some.
+    /// Makes one attempt to appoint the initial governors, unless the ledger already has governors.
     pub(in crate::sim) async fn appoint(&self) -> Option<()> {
         let mut change = prepare(&self.governance().await?);
         if change.before.has_governors() {
@@ -112,13 +115,14 @@ impl SimCluster {
         self.0.world.violation(Property::Recovery, "governors cannot be appointed");
     }
 
-    /// Asks one node for a change of the members. Returns whether it says that the change is made.
+    /// Requests a membership change from one node. Returns whether the node reports that it made the change.
     pub(in crate::sim) async fn ask_member_change(&self, id: NodeId, change: MemberChange) -> bool {
         let answer = self.call(id, |api| async move { api.change_members(&change).await }).await;
         matches!(answer, Some(Ok(ChangeResult::Made(_))))
     }
 
-    /// Has `edit` signed and then the members changed, and repeats both until that is done. Governors may be appointed meanwhile.
+    /// Submits `edit` as a signed change and then requests the membership change, and repeats both until the membership
+    /// has changed. Governors may be appointed in the meantime.
     pub(in crate::sim) async fn change_signed_members(
         &self,
         edit: &(dyn Fn(&mut GovernedSettings) + Sync),
@@ -135,7 +139,7 @@ impl SimCluster {
         }
     }
 
-    /// The edit that admits a node, or withdraws it, as a voter and as a validator.
+    /// Returns a settings edit that adds or removes a node as both a voter and a validator.
     pub(in crate::sim) fn naming(
         &self,
         id: NodeId,
@@ -153,7 +157,8 @@ impl SimCluster {
         }
     }
 
-    /// Makes a running spare a learner, at the address that the leader knows if it is one already.
+    /// Adds a running spare node as a learner. If the node is already a member, uses the address that the leader has
+    /// for it.
     pub(in crate::sim) async fn admit(&self, node: NodeId, edit: &(dyn Fn(&mut GovernedSettings) + Sync)) {
         let add = || {
             let leader = self.leaders().pop().and_then(|leader| self.replica(leader));
@@ -163,7 +168,7 @@ impl SimCluster {
         self.change_signed_members(edit, add).await;
     }
 
-    /// Does what nodes that wait for a state ask for. Never returns.
+    /// Periodically restarts the nodes that are waiting for `--accept-state`. Never returns.
     pub(in crate::sim) async fn look_after_states(self, interval: Duration) {
         loop {
             sleep(interval).await;
@@ -171,8 +176,8 @@ impl SimCluster {
         }
     }
 
-    /// Restarts each node that asks for `--accept-state` with the state that it names. That happens where one of three voters is
-    /// lost while another needs a snapshot, so that no two members can vouch.
+    /// Restarts each node that asks for `--accept-state`, passing the state hash from its warning. This is needed when
+    /// one of three voters is lost while another needs a snapshot, so that no two members can co-sign the state.
     pub async fn accept_offered_states(&self) {
         for id in self.nodes() {
             let warnings = self.replica(id).into_iter().flat_map(|(_, replica)| replica.warnings());
@@ -188,7 +193,8 @@ impl SimCluster {
 
     /// Replaces a node by one signed change, or by two.
     pub(super) async fn replace_under_governors(&self, old: NodeId, new: NodeId) {
-        // a thief who administers would remove the old node before the new one votes, and the majority may then be too small
+        // An attacker with administrator rights would remove the old node before the new node votes, which could leave
+        // too few nodes for a majority.
         let is_one_change = self.0.world.chance(500) && !self.stolen().iter().any(|key| key.administers());
         let (admit, withdraw) = (self.naming(new, true), self.naming(old, false));
         let first = |settings: &mut GovernedSettings| {

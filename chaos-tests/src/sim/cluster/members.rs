@@ -45,7 +45,8 @@ impl MembershipStep {
 }
 
 impl SimCluster {
-    /// Replaces a node by a spare, for good. Returns false, without any effect, while another node is being replaced.
+    /// Starts to replace a node permanently with a spare. Returns false, without any effect, while another node is
+    /// being replaced.
     pub fn replace(&self, old: NodeId) -> bool {
         if self.0.replacing.swap(true, Ordering::Relaxed) {
             return false;
@@ -68,7 +69,7 @@ impl SimCluster {
         true
     }
 
-    /// Puts a spare into service, if one is left. It is no member yet.
+    /// Starts a spare node, if any are left. The node is not yet a cluster member.
     pub(in crate::sim) async fn start_spare(&self) -> Option<NodeId> {
         let new = lock(&self.0.spare).pop()?;
         lock(&self.0.serving).insert(new);
@@ -76,12 +77,12 @@ impl SimCluster {
         Some(new)
     }
 
-    /// Notes that a node has a reason to end: its removal is asked for.
+    /// Records that a node's removal has been requested, so that its exit is expected.
     pub(in crate::sim) fn mark_leaving(&self, id: NodeId) {
         *lock(&self.0.leaving) = Some(id);
     }
 
-    /// Ends a node that was removed.
+    /// Stops a node that was removed from the cluster.
     pub(in crate::sim) fn take_out_of_service(&self, id: NodeId) {
         lock(&self.0.serving).remove(&id);
         self.crash(id);
@@ -99,7 +100,7 @@ impl SimCluster {
         self.0.replacing.load(Ordering::Relaxed)
     }
 
-    /// Has the current leader make a membership change, and retries until it is made.
+    /// Requests a membership change from the current leader, and retries until it succeeds.
     async fn change_members(&self, change: MembershipStep) {
         loop {
             for leader in self.leaders() {

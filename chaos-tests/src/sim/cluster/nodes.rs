@@ -1,4 +1,4 @@
-//! The life of a node's process: its options, its start, and its end by a crash or by itself.
+//! The lifecycle of a simulated node's process: options, startup, crashes and exits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ use crate::sim::world::TraceEvent;
 
 /// How long a node stays down after a failure of its disk.
 const REPAIR_TIME: Duration = Duration::from_millis(500);
-/// Long enough that reads and snapshots often meet corruption before the scrubber does.
+/// The interval between scrubs. It is long enough that reads and snapshots often find corruption before the scrubber
+/// does.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
 impl SimCluster {
@@ -39,7 +40,8 @@ impl SimCluster {
         self.start_replica(id, None).await;
     }
 
-    /// `repair` is what the same process knew before it restarted its replica for a repair.
+    /// Starts a node's replica. If the process is restarting the replica for a repair, `repair` is its integrity record
+    /// from before the restart.
     async fn start_replica(&self, id: NodeId, repair: Option<Integrity>) {
         let machine = self.machine(id);
         let group = TaskGroup::new();
@@ -101,7 +103,7 @@ impl SimCluster {
         }
     }
 
-    /// Ends a node at once, like a power cut. Returns false if it is not running.
+    /// Kills a node immediately, as a power cut would. Returns false if the node is not running.
     pub fn crash(&self, id: NodeId) -> bool {
         let machine = self.machine(id);
         let group = {
@@ -120,18 +122,19 @@ impl SimCluster {
         true
     }
 
-    /// Notes that a node's state is changed on purpose, so that it has a reason to stop.
+    /// Records that a node's state was altered deliberately, so that the node is expected to stop.
     pub(in crate::sim) fn mark_diverged(&self, id: NodeId) {
         self.machine(id).process().is_diverged = true;
     }
 
-    /// Notes that the leader orders members that the governors have not signed, so that replicas have a reason to stop.
+    /// Records that the leader is sequencing a membership change that the governors have not signed, so that replicas
+    /// are expected to stop.
     pub(in crate::sim) fn mark_unsigned_members(&self) {
         self.0.has_unsigned_members.store(true, Ordering::Relaxed);
     }
 
-    /// Suspends a node, as SIGSTOP does, after its tasks have been polled `turns` more times. Returns false if it is not
-    /// running or already suspended.
+    /// Suspends a node, as SIGSTOP does, after its tasks have been polled `polls` more times. Returns false if the node
+    /// is not running or is already suspended.
     pub fn suspend_after(&self, id: NodeId, turns: u64) -> bool {
         self.group(id).is_some_and(|group| group.stand_still_after(turns))
     }
@@ -180,7 +183,8 @@ impl SimCluster {
             call_timeout: Duration::from_millis(500),
             certify_timeout: Duration::from_secs(2),
             probation_max: Duration::from_secs(2),
-            // bundles are small here, and most have to meet the validators' faults
+            // Simulated bundles are small, and most of them must go to the validators to be exposed to validator
+            // faults.
             local_bytes_max: if id == 3 { 1024 } else { 0 },
             ..PoolOptions::default()
         };
@@ -216,8 +220,9 @@ impl SimCluster {
         }
     }
 
-    /// A node's `--members`. An operator leaves it as it was at first, while two other first nodes have not moved.
-    /// Under governors it lists all members, because two of them have to vouch for an empty node's state.
+    /// Returns a node's `--members` list. The operator keeps the initial list as long as two other founding nodes have
+    /// not moved. On a governed ledger the list has all members, because two of them must co-sign the state for an
+    /// empty node.
     fn listed(&self, id: NodeId) -> BTreeMap<NodeId, Address> {
         let (first, serving) = (1..=self.0.options.nodes, self.nodes());
         let has_stayed =
@@ -237,12 +242,13 @@ impl SimCluster {
         NodeIdentity { emptied: is_spare.then(|| self.disk(id).clone()), ..NodeIdentity::member(id) }
     }
 
-    /// Sets how long a node takes to tell another its status.
+    /// Sets the time that a node takes to respond to a peer's status request.
     pub(in crate::sim) fn delay_status(&self, delay: Duration) {
         *lock(&self.0.status_delay) = delay;
     }
 
-    /// How a node asks another for its status, of which it needs only how far that one is.
+    /// Returns the function through which `requester` fetches a peer's status. Only the fields that describe Raft
+    /// progress are filled in.
     fn member_status(&self, asking: NodeId) -> MemberStatusSource {
         let cluster = self.clone();
         let ask = move |cluster: Self, node: NodeId| async move {
@@ -305,8 +311,8 @@ impl SimCluster {
         }));
     }
 
-    /// Handles a node that stopped on its own. After a disk failure it restarts; with corrupt tables it repairs them; with a
-    /// corrupt log it is replaced; anything else is a violation.
+    /// Handles a node that stopped on its own. The node restarts after a disk failure, repairs corrupt tables, and is
+    /// replaced if its log is corrupt. Any unexpected exit is a violation.
     fn ended(&self, id: NodeId, life: u64, stop: &StopReason) {
         let machine = self.machine(id);
         if machine.process().life != life {
@@ -316,7 +322,7 @@ impl SimCluster {
         let reason = if has_started { stop.to_string() } else { format!("it does not start: {stop}") };
         let disk_failed = machine.disk.conditions().has_failed();
         let is_damaged = machine.disk.has_hit_corrupt_log();
-        // a repair of a disk that was never corrupted would hide a bug
+        // Repairing a disk that was never corrupted would hide a bug.
         let repair =
             self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(stop));
         self.crash(id);
@@ -327,7 +333,7 @@ impl SimCluster {
         } else if self.0.has_unsigned_members.load(Ordering::Relaxed) && reason.contains("governors have not signed") {
             self.0.world.tally("a replica stops at unsigned members");
         } else if is_damaged {
-            // stopping is the required reaction to damage; a spare replaces the node
+            // A node is required to stop when its log is corrupt. A spare replaces the node.
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is set aside: {reason}")));
             self.replace(id);
         } else if disk_failed {

@@ -26,7 +26,8 @@ impl SimCluster {
         Some((disk, log, state))
     }
 
-    /// The spare that continues the ledger after so many earlier restores, if one is left.
+    /// Returns the spare node that takes over the ledger after `restores` earlier restores, or `None` if no spare is
+    /// left.
     pub(in crate::sim) fn successor(&self, restores: usize) -> Option<NodeId> {
         self.machines().into_iter().filter(|id| *id > self.0.options.nodes).nth(restores)
     }

@@ -1,4 +1,4 @@
-//! The validators of a cluster, which can crash, answer late, or lie.
+//! The validators of a simulated cluster, which can crash, respond late or be Byzantine.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::sim::delay::DelayedService;
 use crate::sim::liars::{LyingValidator, ValidatorLie};
 use crate::sim::world::TraceEvent;
 
-/// Index of the validator that lies, if one is to lie.
+/// Index of the Byzantine validator, if the run has one.
 const LIAR: usize = 0;
 /// Index of a validator that is always honest.
 const HONEST: usize = 1;
@@ -34,31 +34,31 @@ impl SimCluster {
         self.0.validators.get(number).map(|machine| machine.key.party())
     }
 
-    /// The keys of all validators besides the nodes, in the order of their numbers.
+    /// Returns the keys of all validators besides the nodes, in index order.
     pub(in crate::sim) fn validator_keys(&self) -> Vec<SigningKey> {
         self.0.validators.iter().map(|machine| machine.key.clone()).collect()
     }
 
-    /// The keys of as many nodes and validators of a set as it requires.
+    /// Returns the signing keys of just enough members of `set` to certify a bundle.
     pub(in crate::sim) fn certifiers(&self, set: &ValidatorSet) -> Vec<SigningKey> {
         let all = self.0.nodes.values().map(|machine| machine.key.clone()).chain(self.validator_keys());
         all.filter(|key| set.keys.contains(&key.party())).take(set.required.into()).collect()
     }
 
-    /// The address of a validator that never lies.
+    /// Returns the address of a validator that is always honest.
     pub(in crate::sim) fn honest_validator(&self) -> Option<&Address> {
         self.0.validators.get(HONEST).map(|machine| &machine.address)
     }
 
-    /// The validators that may be removed from the configuration. Two required certificates are the node's own and that of an
-    /// honest validator, which has to stay.
+    /// Returns the validators that may be removed from the configuration. If two certificates are required, they come
+    /// from the node itself and from an honest validator, which therefore must stay.
     #[must_use]
     pub fn removable_validators(&self) -> Vec<usize> {
         let stays = (self.0.options.certificates > 1).then_some(HONEST);
         (0..self.validators()).filter(|number| Some(*number) != stays).collect()
     }
 
-    /// Sets the delay of a validator's answers; returns false if that changes nothing.
+    /// Sets the delay of a validator's responses. Returns false if the delay is unchanged.
     pub fn set_delay(&self, number: usize, delay: RangeInclusive<Duration>) -> bool {
         self.0.validators.get(number).is_some_and(|machine| machine.delay.set(delay))
     }
@@ -96,7 +96,7 @@ impl SimCluster {
         *running = Some(group);
     }
 
-    /// Ends a validator at once; returns false if it was not running.
+    /// Kills a validator immediately. Returns false if it was not running.
     pub fn crash_validator(&self, number: usize) -> bool {
         let Some(machine) = self.0.validators.get(number) else { return false };
         let Some(group) = lock(&machine.group).take() else { return false };

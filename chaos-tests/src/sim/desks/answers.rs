@@ -1,4 +1,4 @@
-//! Holds what firms are told, and what they have asked for, against the books.
+//! Checks the firms' requests, and the responses that they receive, against the reference model (`Books`).
 
 use std::sync::{Arc, Mutex};
 
@@ -13,19 +13,19 @@ use crate::check::Property;
 use crate::dice::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// One sending of one step of an order.
+/// A single attempt to submit one step of an order.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Attempt {
-    /// Its place among all attempts.
+    /// The index of this attempt among all attempts.
     place: usize,
     pub(super) order: FirmOrder,
     pub(super) step: OrderStep,
     pub(super) began: LedgerMoment,
-    /// False once its sender was told that nothing has happened.
+    /// False once the sender has received a response that says the attempt had no effect.
     may_have_effect: bool,
 }
 
-/// A settlement as JSON shows it.
+/// The JSON form of a settlement that a desk returned.
 #[derive(Debug, Clone)]
 pub(super) struct Shown(Value);
 
@@ -38,7 +38,7 @@ impl Shown {
         self.0[field].as_str().unwrap_or_default()
     }
 
-    /// Payer, receiver, asset and minor units.
+    /// Returns the payer, receiver, asset and minor units of each leg.
     pub(super) fn legs(&self) -> impl Iterator<Item = [&str; 4]> {
         let legs = self.0["legs"].as_array().into_iter().flatten();
         legs.map(|leg| {
@@ -46,12 +46,12 @@ impl Shown {
         })
     }
 
-    /// Whether it says that the desk cannot know everything.
+    /// Whether the settlement carries a warning that the desk's information may be incomplete.
     pub(super) fn warns(&self) -> bool {
         self.0["warnings"].as_array().is_some_and(|warnings| !warnings.is_empty())
     }
 
-    /// Whether it shows this event.
+    /// Whether the settlement has the status, order number, transaction and legs of `booking`.
     pub(super) fn is(&self, booking: &Booking) -> bool {
         let name = |party| Trader::ALL.into_iter().find(|it| it.party() == party).map_or("", Trader::name).to_owned();
         let booked = booking.legs.iter();
@@ -72,12 +72,12 @@ impl std::fmt::Display for Shown {
     }
 }
 
-/// Knows every attempt, and checks its answer. Clones share the attempts.
+/// Records every attempt and checks its response. Clones share the recorded attempts.
 #[derive(Debug, Clone)]
 pub(super) struct Auditor {
     pub(super) world: Simulation,
     pub(super) venue: Venue,
-    /// Whether the ledger forgets references with its history, as before protocol 7.
+    /// Whether the ledger prunes references together with its history, as it did before protocol 7.
     forgets_references: bool,
     attempts: Arc<Mutex<Vec<Attempt>>>,
 }
@@ -113,12 +113,12 @@ impl Auditor {
         self.world.record(&TraceEvent::Answered { client: attempt.number(), answer });
     }
 
-    /// Notes that the sender was told that nothing has happened.
+    /// Records that the response to `attempt` said that it had no effect.
     pub(super) fn without_effect(&self, attempt: &Attempt) {
         lock(&self.attempts).get_mut(attempt.place).into_iter().for_each(|attempt| attempt.may_have_effect = false);
     }
 
-    /// Checks the answer to an instruction; `None` if none came.
+    /// Checks the response to an instruction. `response` is `None` if no response arrived.
     pub(super) fn answered(&self, attempt: &Attempt, answer: Option<&Result<SettlementView, EngineError>>) {
         match answer {
             Some(Ok(view)) => self.shown(attempt, &Shown::of(view)),
@@ -127,7 +127,7 @@ impl Auditor {
         }
     }
 
-    /// A settlement that answers an attempt is that of its order, as it was at some moment of the call.
+    /// Checks that the settlement returned for `attempt` matches the state of its order at some time during the call.
     pub(super) fn shown(&self, attempt: &Attempt, shown: &Shown) {
         self.record_answer(attempt, &shown.to_string());
         let Attempt { order, step, began, .. } = attempt;
@@ -152,7 +152,8 @@ impl Auditor {
         }
     }
 
-    /// An error that speaks of the ledger's state is true, and no fault of the venue is blamed on the instruction.
+    /// Checks that any claim that `error` makes about the ledger's state is true, and that the error does not blame the
+    /// instruction for a cluster fault.
     pub(super) fn failed(&self, attempt: &Attempt, error: &EngineError) {
         self.record_answer(attempt, &error.to_string());
         if error.is_unknown() {
@@ -197,7 +198,7 @@ impl Auditor {
         }
     }
 
-    /// A dry run knows whether its instruction was carried out before.
+    /// Checks that a dry run correctly reports whether its instruction has already been executed.
     pub(super) fn forecast(&self, attempt: &Attempt, repeats: bool) {
         let is_true = |era: &Era, batch| {
             let mut bookings = era.books.of_order(attempt.order.number, batch);
@@ -209,12 +210,13 @@ impl Auditor {
         });
     }
 
-    /// Whether the ledger may have forgotten the reference of this event.
+    /// Whether the ledger may have pruned the reference of `booking`.
     pub(super) const fn may_be_forgotten(&self, era: &Era, booking: &Booking) -> bool {
         self.forgets_references && booking.batch < era.kept_from
     }
 
-    /// Whether this shows an order as it was after a batch, or admits that the ledger has forgotten its end.
+    /// Whether `settlement` matches the state of `order` after `batch`, or has the status "unknown" because the ledger
+    /// may have pruned the order's outcome.
     pub(super) fn is_state_of(&self, order: &FirmOrder, shown: &Shown, era: &Era, batch: u64) -> bool {
         era.books.state_of(order.number, batch).into_iter().any(|booking| shown.is(booking))
             || (shown.text("status") == SettlementStatus::Unknown.name() && self.may_have_forgotten(era, order))
@@ -224,7 +226,7 @@ impl Auditor {
         era.books.of_order(order.number, u64::MAX).any(|booking| self.may_be_forgotten(era, booking))
     }
 
-    /// What the books have about an order, for a message.
+    /// Describes the ledger events of an order, for use in a violation message.
     pub(super) fn booked(&self, order: u64) -> String {
         let of_era = |era: &Era| {
             let events =
@@ -234,7 +236,7 @@ impl Auditor {
         format!("the books have {}", self.venue.eras().iter().map(of_era).collect::<Vec<_>>().join(", then "))
     }
 
-    /// Everything in the books was asked for, as it was written, and no order has moved money twice.
+    /// Checks that every ledger event was requested with the same amounts, and that no order has moved money twice.
     pub(super) fn check_books(&self) {
         let attempts = lock(&self.attempts).clone();
         for (number, era) in self.venue.eras().iter().enumerate() {
@@ -287,12 +289,12 @@ impl Attempt {
         )
     }
 
-    /// Whether the event is all that this attempt asks for, so that a repeat has to be answered with its settlement.
+    /// Whether `booking` completely fulfils this attempt, so that a retry must return the same settlement.
     fn is_carried_out_by(&self, books: &Books, booking: &Booking) -> bool {
         let actor = Some(self.order.actor(self.step).party());
         let (is_first, is_last) =
             (booking.named_by.first().copied() == actor, booking.named_by.last().copied() == actor);
-        // a party that has proposed too has used its reference for that
+        // A party that has also proposed has used its reference for its own proposal.
         let has_reference_of = |trader| {
             let first = books.of_order(booking.order, booking.batch).find(|it| it.is_named_by(trader));
             first.is_some_and(|first| first.is_same_settlement(booking))
@@ -305,7 +307,7 @@ impl Attempt {
                 self.can_cause(booking.kind) && self.order.parties().into_iter().all(has_reference_of)
             }
             OrderStep::Side(_) => booking.status() == SettlementStatus::Settled,
-            // the ledger does not remember for ever how a proposal has ended, and that moves no money
+            // The ledger does not retain the outcome of a proposal indefinitely, and these steps move no money.
             OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_) => false,
         };
         is_all && books.is_as_written(&booking.legs, &self.order)

@@ -1,4 +1,5 @@
-//! Runs `workload/books.rs` on a venue, whose faults include pruning and restores.
+//! Runs the bookkeeping workload (`workload/books.rs`) on a simulated cluster, with faults that include pruning and
+//! restores.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The firms' books: everything that has happened in one history of the ledger, for ever, in a list.
+//! The reference model for desk simulations: a list of every settlement event in one history of the ledger, which is
+//! never pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +15,18 @@ use super::orders::{FirmOrder, Trader, WHOLE_UNIT, WrittenAmount, asset, order_n
 /// Minor units of each asset.
 pub(super) type Sums = BTreeMap<AssetType, i128>;
 
-/// Something that happened to an order.
+/// A ledger event that belongs to a firm's order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Booking {
     pub(super) order: u64,
     pub(super) batch: u64,
-    /// As desks show it.
+    /// The event's cursor, as desks report it in the `position` field.
     pub(super) position: u64,
     pub(super) transaction: TransactionId,
     pub(super) kind: EventKind,
     pub(super) terms: Option<TermsId>,
     pub(super) legs: Vec<Leg>,
-    /// The parties whose references it used up. A swap has two, beginning with the one that stated it.
+    /// The parties whose references this event used. A swap has two, starting with the party that submitted it.
     pub(super) named_by: Vec<Party>,
 }
 
@@ -52,7 +53,7 @@ impl Booking {
         self.named_by.contains(&trader.party())
     }
 
-    /// Whether both are events of one payment or one proposal.
+    /// Whether `self` and `other` are events of the same payment or proposal.
     pub(super) fn is_same_settlement(&self, other: &Self) -> bool {
         self.terms == other.terms && (self.terms.is_some() || self.position == other.position)
     }
@@ -64,14 +65,15 @@ impl std::fmt::Display for Booking {
     }
 }
 
-/// The books of one history. They begin with those of the history from which it was restored.
+/// The reference model of one ledger history. After a restore, it starts with the events that the backup contained.
 #[derive(Debug, Default)]
 pub(super) struct Books {
-    /// The last batch in them.
+    /// The number of the last batch that was added.
     pub(super) batch: u64,
     pub(super) bookings: Vec<Booking>,
     described: BTreeSet<AssetType>,
-    /// The size of what a number without a point counts. The asset's first issue or grant decides it.
+    /// For each asset, the minor units that an amount of "1" without a decimal point denotes. The asset's first
+    /// issuance or grant fixes this value.
     bare_units: BTreeMap<AssetType, i128>,
     /// The first reference of every payment, issue and swap.
     pub(super) settled_references: Vec<SettlementReference>,
@@ -136,12 +138,12 @@ impl Books {
         self.bare_units.get(asset).copied().unwrap_or(so_far)
     }
 
-    /// What an amount means in this history.
+    /// Converts a written amount to minor units, according to the asset descriptions in this history.
     pub(super) fn minor_units(&self, amount: WrittenAmount) -> i128 {
         amount.minor_units(self.bare_unit(&asset(amount.symbol)))
     }
 
-    /// Whether these are the legs of an order as it is written.
+    /// Whether `legs` have exactly the parties, assets and amounts that `order` specifies.
     pub(super) fn is_as_written(&self, legs: &[Leg], order: &FirmOrder) -> bool {
         let meant = |payer: Trader, receiver: Trader, amount: WrittenAmount| {
             (payer.party(), receiver.party(), asset(amount.symbol), self.minor_units(amount))
@@ -157,7 +159,8 @@ impl Books {
         self.bookings.iter().filter(move |booking| booking.order == order && booking.batch <= batch)
     }
 
-    /// The last event of each of an order's settlements after a batch. A trade has two if both sides propose.
+    /// Returns the latest event of each of an order's settlements, as of `batch`. A trade has two settlements if both
+    /// sides propose.
     pub(super) fn state_of(&self, order: u64, batch: u64) -> Vec<&Booking> {
         let mut last: Vec<&Booking> = Vec::new();
         for booking in self.of_order(order, batch) {
@@ -167,13 +170,13 @@ impl Books {
         last
     }
 
-    /// The last event of every settlement after a batch.
+    /// Returns the latest event of every settlement, as of `batch`.
     pub(super) fn settlements(&self, batch: u64) -> Vec<&Booking> {
         let orders: BTreeSet<u64> = self.bookings.iter().map(|booking| booking.order).collect();
         orders.into_iter().flat_map(|order| self.state_of(order, batch)).collect()
     }
 
-    /// What a party holds after the event at a position, locked or not.
+    /// Returns a party's balances, including locked funds, after the event at `position`.
     pub(super) fn holdings(&self, trader: Trader, position: u64) -> Sums {
         let mut sums = Sums::new();
         let moved = self.bookings.iter().filter(|booking| booking.position <= position && booking.moves_money());
@@ -185,7 +188,7 @@ impl Books {
     }
 }
 
-/// Whether an event is a record that desks leave for each other.
+/// Whether an event is a marker, which desks write to the ledger to coordinate with each other.
 pub(super) fn is_marker(event: &SettlementEvent) -> bool {
     event.legs.first().is_some_and(|leg| leg.asset.symbol.as_str() == "seriatim.marker")
 }

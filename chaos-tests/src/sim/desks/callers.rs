@@ -1,4 +1,4 @@
-//! The firms' systems: they send orders, and send them again, by any way, whenever they like.
+//! Simulates the firms' applications, which submit orders and resubmit them at random times and by random routes.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,9 +19,10 @@ use super::venue::{Era, LedgerMoment};
 use crate::check::Property;
 use crate::dice::{Dice, lock};
 
-/// What each trader gets of each asset at the start, without a point.
+/// Each trader's initial balance of each asset, written without a decimal point.
 const FUNDS: u64 = 1_000_000;
-/// Most orders are taken up again soon; the others at any later time.
+/// The number of most recent orders that are preferred for resubmission. Older orders can still be resubmitted at any
+/// time.
 const RECENT_ORDERS: usize = 6;
 
 type Answer = Result<SettlementView, EngineError>;
@@ -32,7 +33,7 @@ pub(super) struct Callers {
     pub(super) auditor: Auditor,
     pub(super) dice: Dice,
     pub(super) desks: Vec<DeskHost>,
-    /// Where Alice uses the wallet.
+    /// The machine on which Alice runs the wallet.
     pub(super) wallet: DeskHost,
     orders: Arc<Mutex<Vec<FirmOrder>>>,
 }
@@ -43,7 +44,7 @@ impl Callers {
         Self { auditor: auditor.clone(), dice, desks: desks.to_vec(), wallet: wallet.clone(), orders }
     }
 
-    /// Describes the cash, and gives all traders their funds. Returns whether all of that has happened.
+    /// Describes the cash asset and funds all traders. Returns whether every step succeeded.
     pub(super) async fn prepare(&self) -> bool {
         let mut is_done = self.describe(CASH).await;
         for symbol in [CASH, BOND].into_iter().chain(DESCRIBED_LATE) {
@@ -56,7 +57,7 @@ impl Callers {
         is_done
     }
 
-    /// Does one thing.
+    /// Performs one randomly chosen action.
     pub(super) async fn act(self) {
         match self.dice.between(0..=99) {
             0..=13 => self.insist(self.new_payment(), OrderStep::Pay).await,
@@ -128,7 +129,8 @@ impl Callers {
         DeskHost::clone(self.dice.pick(&own).expect("every trader has a desk"))
     }
 
-    /// Sends a step, and again while it is not carried out, a few times. An impatient caller does not wait for the answer.
+    /// Sends a step of an order, and retries a few times until it succeeds. Sometimes also sends a duplicate without
+    /// waiting for the first response.
     async fn insist(&self, order: FirmOrder, step: OrderStep) {
         let send = || async move { self.send(&self.desk_of(order.actor(step)), order, step).await };
         if self.dice.chance(150) {
@@ -157,7 +159,8 @@ impl Callers {
         futures::join!(self.insist(order, OrderStep::Propose), answer);
     }
 
-    /// Sends a swap. Sometimes the other side states it too, or a proposal of it comes at the same moment.
+    /// Sends a swap. Sometimes the counterparty's version of the swap, or a proposal for the same order, is sent
+    /// concurrently.
     async fn swap(&self, order: FirmOrder) {
         let rival = async {
             sleep(Duration::from_millis(self.dice.between(0..=40))).await;
@@ -185,12 +188,13 @@ impl Callers {
         self.insist(if step == OrderStep::Pay && self.dice.chance(150) { order.amended() } else { order }, step).await;
     }
 
-    /// Returns whether a settlement came back.
+    /// Sends one step of an order to `desk`. Returns whether the response was a settlement.
     pub(super) async fn send(&self, desk: &DeskHost, order: FirmOrder, step: OrderStep) -> bool {
         self.send_together(desk, &[(order, step)]).await.iter().any(|(_, answer)| matches!(answer, Some(Ok(_))))
     }
 
-    /// Sends the items of one request. Nothing comes back from a desk that takes no requests.
+    /// Sends `items` in one request and checks the responses. Returns an empty list if the desk is not accepting
+    /// requests.
     async fn send_together(&self, desk: &DeskHost, items: &[(FirmOrder, OrderStep)]) -> Vec<(Attempt, Option<Answer>)> {
         if !desk.has_started() {
             return Vec::new();
@@ -207,7 +211,7 @@ impl Callers {
 
     /// Sends two items with one reference in one request: the second must not overtake the first.
     async fn send_pair(&self) {
-        // nobody else may take these orders up meanwhile
+        // A number outside the shared list keeps other callers from resubmitting these orders concurrently.
         let number = 1_000_000 + self.dice.between(0..=u64::from(u32::MAX));
         let items = if self.dice.chance(250) {
             let order = FirmOrder { number, ..self.new_trade_in_house() };
@@ -318,7 +322,7 @@ impl Callers {
         });
     }
 
-    /// Describes an asset, sometimes at the moment of an order in it.
+    /// Describes an asset concurrently with an issuance of that asset.
     async fn describe_meanwhile(&self) {
         let symbols: Vec<_> = DESCRIBED_LATE.into_iter().chain(UNISSUED).collect();
         let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
@@ -339,7 +343,7 @@ impl Callers {
     }
 }
 
-/// Begins the items of a request in their order, as the desk's route does.
+/// Starts the instructions of a request in order, as the desk's HTTP handler does, and waits for their results.
 async fn carry_out(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<Answer> {
     let (caller, mut begun): (Arc<dyn Caller>, _) = (Arc::new(KeyOwner), Vec::new());
     for (index, instruction) in instructions.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! An endpoint of a firm. It leads to a node of whichever cluster runs at the moment.
+//! A client endpoint that forwards a firm's requests to a node of the cluster that is currently running.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::sim::access::SimNodeApi;
 pub(super) struct VenueEndpoint {
     venue: Venue,
     here: Address,
-    /// Its place in the firm's list.
+    /// The index of this endpoint in the firm's endpoint list.
     place: usize,
     wanted: Option<Addressee>,
 }
@@ -42,7 +42,8 @@ impl VenueEndpoint {
         });
         match reached {
             Ok(node) => call(node),
-            // a refusal takes time too, or a client that retries at once would stop the clock
+            // A refusal must take virtual time too. Otherwise a client that retries immediately would keep the clock
+            // from advancing.
             Err(refusal) => {
                 tokio::time::sleep(tokio::time::Duration::from_millis(2)).then(|()| ready(Err(refusal))).boxed()
             }

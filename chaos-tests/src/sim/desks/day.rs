@@ -1,14 +1,15 @@
-//! A settlement day: firms give their desks instructions to keep, and change them, while midnight passes.
+//! Simulates a settlement day, in which firms queue instructions at their desks and change them while midnight passes.
 //!
 //! ```text
 //! scenes ─► clerks ─► desks ─► venue ─► transfers
 //!             └─ calls, answers ─► model ◄──┘
 //! ```
-//! Alice, Carol and Dave have one desk, Bob and the bank another. The bank also issues from a wallet, with and without references.
-//! The model has no matcher, queue or solver. It knows what each instruction may say by now, and holds the ledger against that.
+//! Alice, Carol and Dave share one desk, and Bob and the bank share another. The bank also issues from a wallet, with
+//! and without references. The model has no matcher, queue or solver. It tracks the possible versions of each
+//! instruction, and checks the ledger against them.
 //!
-//! Faults that take a desk or the ledger back in time come in a second phase, `stops`, with two desks that share their keys.
-//! In a third phase, `rotations`, those keys change.
+//! Faults that roll back a desk or the ledger are injected in a second phase, `stops`, which has two desks with the
+//! same keys. A third phase, `rotations`, rotates those keys.
 
 mod written;
 mod transfers;

@@ -1,4 +1,4 @@
-//! Back offices that bring files of payments and trades, to a desk or to the wallet.
+//! Simulates back offices that submit files of payments and trades to a desk or to the wallet.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Callers {
     /// Sends a file of new and earlier orders.
     pub(super) async fn send_file(&self) {
         let trader = if self.dice.chance(600) { Trader::Alice } else { Trader::Bob };
-        // the wallet has one key, so it leaves half done what a desk would swap
+        // The wallet has only one key, so it submits only one side of a trade that a desk would settle as a swap.
         let is_for_wallet = trader == Trader::Alice && self.dice.chance(200);
         let mut lines: Vec<(FirmOrder, OrderStep)> = Vec::new();
         for _ in 0..self.dice.between(1..=4) {
@@ -131,7 +131,7 @@ impl Callers {
     }
 }
 
-/// The reports as far as they come, or why no line was begun.
+/// Runs a trade file. Returns the line reports up to the first failure, or the reason why no line was started.
 async fn run_file(engine: Arc<Engine>, file: String, dry_run: bool) -> Result<Vec<LineReport>, String> {
     let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(file))])).await;
     let options = FileOptions { dry_run, ..FileOptions::default() };

@@ -1,4 +1,4 @@
-//! The machines on which desks run, and the person who restarts a desk that has stopped.
+//! The simulated machines on which desks run, and the operator who restarts a desk that has stopped.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,8 @@ const ENDPOINTS: usize = 3;
 const CLOCK_SKEW: Duration = Duration::from_millis(500);
 const STRATEGIES: [&str; 5] = ["shards:2:20", "shards:2:20", "batching:20", "serial", "per-position:4"];
 
-/// A machine with a desk, or with the folder in which the wallet settles files. Clones share it.
+/// A simulated machine that runs a desk, or holds the directory in which the wallet settles files. Clones share the
+/// machine.
 #[derive(Debug, Clone)]
 pub(super) struct DeskHost(Arc<DeskHostInner>);
 
@@ -43,21 +44,21 @@ struct DeskHostInner {
 #[derive(Debug)]
 struct HostState {
     disk: MemoryDisk,
-    /// An earlier content of the disk.
+    /// An earlier copy of the disk, with the index of the incarnation in which its journal was created.
     copy: Option<(MemoryDisk, usize)>,
-    /// The era in which the journal was begun.
+    /// The index of the cluster incarnation in which the journal was created.
     journal_era: usize,
     wants_new_journal: bool,
     has_had_new_journal: bool,
     process: Option<(TaskGroup, Arc<Engine>)>,
-    /// Counts starts and crashes, so that a restart that was overtaken does nothing.
+    /// Incremented on every start and crash, so that an outdated scheduled restart does nothing.
     life: u64,
 }
 
 #[derive(Debug)]
 struct FirmKeys {
     traders: &'static [Trader],
-    /// By name. Each replaces its party's founding key.
+    /// The party files, by party name. Each file replaces its party's founding key.
     party_files: Mutex<BTreeMap<&'static str, PartyFile>>,
 }
 
@@ -129,7 +130,7 @@ impl DeskHost {
         lock(&self.0.keys.party_files).insert(trader.name(), file.clone());
     }
 
-    /// Polls the signing policies in each of the machine's processes, as the desk around an engine does.
+    /// Refreshes the signing policies once a second in the machine's current process, as a production desk does.
     pub(super) async fn refresh_keys_for_ever(self) {
         loop {
             let process = self.state().process.clone();
@@ -140,7 +141,8 @@ impl DeskHost {
         }
     }
 
-    /// The parties whose balances all these machines hide on a private ledger.
+    /// Returns the parties whose balances are hidden on a private ledger by every machine in `hosts` that acts for
+    /// them.
     pub(super) fn concealed<'a>(hosts: impl Iterator<Item = &'a Self> + Clone) -> Vec<ledger::Party> {
         let is_hidden = |trader: &&Trader| {
             hosts
@@ -162,7 +164,7 @@ impl DeskHost {
         (0..ENDPOINTS).fold(client, |client, place| client.node(Arc::new(VenueEndpoint::new(venue, address, place))))
     }
 
-    /// Starts the desk, unless it runs.
+    /// Starts the desk unless it is already running.
     pub(super) async fn start(&self) {
         let (disk, new_journal, life) = {
             let mut state = self.state();
@@ -174,7 +176,7 @@ impl DeskHost {
         };
         self.0.world.record(&TraceEvent::Started(self.address()));
         let group = TaskGroup::new();
-        // nothing waits in it, so no other task runs meanwhile
+        // `open` never awaits, so no other task runs in the meantime.
         let engine = match group.scope(async { self.open(disk, new_journal) }).await {
             Ok(engine) => engine,
             Err(fault) => {
@@ -216,7 +218,8 @@ impl DeskHost {
         Ok(engine)
     }
 
-    /// Does what the message of a desk that has stopped says. Only a restore is a reason to stop.
+    /// Restarts a stopped desk as its error message instructs. Stopping for any reason other than a restore is a
+    /// violation.
     fn stopped(&self, life: u64, fault: &DeskFault) {
         if self.state().life != life {
             return;
@@ -224,7 +227,7 @@ impl DeskHost {
         let (world, words) = (&self.0.world, format!("{} stops: {fault}", self.address()));
         world.count_checks(Property::Soundness, 1);
         world.record(&TraceEvent::Note(&words));
-        // a desk that starts during a restore may meet both clusters
+        // A desk that starts during a restore may connect to both the old and the new cluster.
         let needs_new_journal = words.contains("--new-journal") && !matches!(fault, DeskFault::OtherIncarnation(_));
         let is_about_history = words.contains("--new-journal") || words.contains("restored separately");
         if !is_about_history || self.0.venue.now().era == self.state().journal_era {
@@ -250,7 +253,7 @@ impl DeskHost {
         let mut state = self.state();
         let Some((group, _)) = state.process.take() else { return false };
         state.life += 1;
-        // what the process writes while its tasks are dropped goes to the old one
+        // Writes that the process makes while its tasks are dropped go to the discarded disk.
         state.disk = durable_copy(&state.disk);
         self.0.world.record(&TraceEvent::Crashed(self.address()));
         group.abort_all();
@@ -261,7 +264,7 @@ impl DeskHost {
         self.state().process.as_ref().map(|(group, _)| group.clone())
     }
 
-    /// The next start sets the journal aside.
+    /// Makes the desk's next start use `--new-journal`.
     pub(super) fn ask_for_new_journal(&self) {
         self.state().wants_new_journal = true;
     }
@@ -272,7 +275,7 @@ impl DeskHost {
         (state.disk, state.journal_era) = (MemoryDisk::with_delays(Arc::new(self.0.world.branch())), era);
     }
 
-    /// Puts the previous copy back onto the disk of a desk that does not run, and keeps what it replaces as the next copy.
+    /// Rolls a stopped desk's disk back to the saved copy, and saves the replaced content as the next copy.
     pub(super) fn roll_back_disk(&self) {
         let mut state = self.state();
         let present = (durable_copy(&state.disk), state.journal_era);
@@ -300,17 +303,18 @@ impl DeskHost {
         self.state().has_had_new_journal
     }
 
-    /// Changes with every start and every crash.
+    /// Returns a counter that changes with every start and every crash.
     pub(super) fn life(&self) -> u64 {
         self.state().life
     }
 
-    /// Whether it takes requests.
+    /// Whether the desk is accepting requests.
     pub(super) fn has_started(&self) -> bool {
         self.state().process.as_ref().is_some_and(|(_, engine)| engine.has_started())
     }
 
-    /// Runs a request in the desk's process. `None` if that is down or still starting, or ends before the answer.
+    /// Runs a request in the desk's process. Returns `None` if the desk is down or still starting, or exits before it
+    /// responds.
     pub(super) async fn ask<T, F>(&self, request: impl FnOnce(Arc<Engine>) -> F) -> Option<T>
     where
         T: Send + 'static,

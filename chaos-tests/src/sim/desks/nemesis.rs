@@ -1,4 +1,4 @@
-//! Faults of desks and their operators, among some of the cluster's.
+//! Injects desk faults and desk operators' mistakes, along with some cluster faults.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -34,7 +34,7 @@ const OF_THE_CLUSTER: [SimFault; 8] = [
 const KIND_PER_MILLE: u32 = 600;
 /// Time between two faults, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=3_500;
-/// Longer than the shortest history, in milliseconds.
+/// The range of outages that exceed the minimum history retention period, in milliseconds.
 const BEYOND_HISTORY_MILLIS: RangeInclusive<u64> = KEEP_HISTORY_MS_MIN + 1_000..=2 * KEEP_HISTORY_MS_MIN;
 
 #[derive(Debug, Clone)]
@@ -96,7 +96,7 @@ impl DeskNemesis {
         SimNemesis::new(&self.world, &network, &cluster, &provers, &self.addresses, &self.options, &self.schedule)
     }
 
-    /// Returns true if the fault had an effect at once.
+    /// Injects one fault. Returns whether it took effect immediately.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults are the cluster's")]
     fn cause(&self, kind: SimFault, dice: Dice, until: Duration) -> bool {
         let Some(desk) = dice.pick(&self.desks) else { return false };
@@ -123,7 +123,8 @@ impl DeskNemesis {
         }
     }
 
-    /// Cuts a desk's power after some turns of its tasks, so at any place where they wait.
+    /// Crashes a desk after its tasks have been polled `polls` more times, so that the crash can happen at any await
+    /// point.
     fn crash_in_turn(&self, desk: &DeskHost, turns: u64, downtime: Duration) -> bool {
         let Some(group) = desk.group().filter(|group| group.stand_still_after(turns)) else { return false };
         let (desk, world) = (desk.clone(), self.world.clone());

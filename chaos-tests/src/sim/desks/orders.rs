@@ -1,4 +1,4 @@
-//! What firms want done, and how their systems write it.
+//! The payment and trade orders of simulated firms, and their conversion to desk instructions.
 
 use std::fmt;
 
@@ -9,25 +9,25 @@ use serde_json::json;
 
 use crate::dice::Dice;
 
-/// The decimals of every description.
+/// The number of decimals in every asset description.
 pub(super) const DECIMALS: u8 = 2;
 /// Minor units in a whole unit of a described asset.
 pub(super) const WHOLE_UNIT: i128 = 100;
 
-/// Is described before it is issued.
+/// The cash asset, which is described before it is issued.
 pub(super) const CASH: &str = "USD";
-/// Is never described.
+/// A security that is never described.
 pub(super) const BOND: &str = "BOND";
-/// Are issued at the start, and may be described at any time after that.
+/// Assets that are issued at the start and may be described at any later time.
 pub(super) const DESCRIBED_LATE: [&str; 2] = ["LATEA", "LATEB"];
-/// May be issued and described at any time, also at the same moment.
+/// Assets that may be issued and described at any time, even concurrently.
 pub(super) const UNISSUED: [&str; 3] = ["NEWA", "NEWB", "NEWC"];
 
-/// Texts that people take for one reference. `#` stands for the number of the order.
+/// Groups of spellings that look like the same reference. `#` stands for the order number.
 const SPELLINGS: [&[&str]; 3] =
     [&["T-#"], &["INV-#", "INV-#\u{a0}", "INV-\u{200b}#", "\u{feff}INV-#"], &["M\u{fc}ller-#", "Mu\u{308}ller-#"]];
 
-/// A party.
+/// A party in a desk simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Trader {
     Alice,
@@ -38,9 +38,9 @@ pub(super) enum Trader {
 }
 
 impl Trader {
-    /// All that send orders.
+    /// The traders that submit orders.
     pub(super) const ALL: [Self; 3] = [Self::Alice, Self::Bob, Self::Bank];
-    /// Those, and the ones that only a settlement day has.
+    /// Every trader in the address book, including those that appear only in a settlement day.
     pub(super) const NAMED: [Self; 5] = [Self::Alice, Self::Bob, Self::Bank, Self::Carol, Self::Dave];
 
     pub(super) const fn name(self) -> &'static str {
@@ -76,17 +76,17 @@ pub(super) fn asset(symbol: &str) -> AssetType {
     AssetType { issuer: Trader::Bank.party(), symbol: symbol.parse().expect("the symbols here are valid") }
 }
 
-/// Every symbol.
+/// Returns the symbols of all assets that orders use.
 pub(super) fn symbols() -> impl Iterator<Item = &'static str> {
     [CASH, BOND].into_iter().chain(DESCRIBED_LATE).chain(UNISSUED)
 }
 
-/// An amount as it is written.
+/// An amount as a firm writes it, with or without a decimal point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WrittenAmount {
     pub(super) symbol: &'static str,
     pub(super) before_point: u64,
-    /// Two digits, if there is a point.
+    /// The two digits after the decimal point, or `None` if there is no decimal point.
     pub(super) after_point: Option<u64>,
 }
 
@@ -95,14 +95,14 @@ impl WrittenAmount {
         Self { symbol, before_point, after_point: None }
     }
 
-    /// Mostly what the payer can afford.
+    /// Draws a random amount, which the payer can usually afford.
     pub(super) fn draw(dice: &Dice, symbol: &'static str) -> Self {
         let before_point = if dice.chance(30) { 90_000_000 } else { dice.between(1..=90) };
         let has_point = symbol != BOND && dice.chance(if symbol == CASH { 600 } else { 250 });
         Self { symbol, before_point, after_point: has_point.then(|| dice.between(0..=99)) }
     }
 
-    /// Its meaning, if a number without a point counts units of this size.
+    /// Converts the amount to minor units. An amount without a decimal point is multiplied by `integer_scale`.
     pub(super) fn minor_units(self, bare_unit: i128) -> i128 {
         let before_point = i128::from(self.before_point);
         self.after_point.map_or(before_point * bare_unit, |cents| before_point * WHOLE_UNIT + i128::from(cents))
@@ -118,21 +118,22 @@ impl fmt::Display for WrittenAmount {
     }
 }
 
-/// A payment, an issue or a trade. Orders with one number have one reference, and only one of them may move money.
+/// A payment, an issuance or a trade. Orders with the same number share a reference, and only one of them may move
+/// money.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FirmOrder {
     pub(super) number: u64,
-    /// Pays, issues or proposes.
+    /// The party that pays, issues or proposes.
     pub(super) party: Trader,
     pub(super) counterparty: Trader,
     pub(super) deliver: WrittenAmount,
-    /// What the party of a trade gets.
+    /// The amount that `party` receives in a trade, or `None` for a payment or an issuance.
     pub(super) receive: Option<WrittenAmount>,
     /// How long a proposal stays open.
     pub(super) open_seconds: u64,
 }
 
-/// What a party asks for an order.
+/// An action that a party requests for an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OrderStep {
     /// Pays or issues.
@@ -141,11 +142,11 @@ pub(super) enum OrderStep {
     Accept,
     Withdraw,
     Reject,
-    /// Settles a trade in one transaction, as this party states it.
+    /// Settles a trade in one transaction, submitted by this party.
     Swap(Trader),
-    /// A line of a file with this party's side of a trade: it proposes, accepts or swaps.
+    /// A trade file line with this party's side of a trade, which results in a proposal, an acceptance or a swap.
     Side(Trader),
-    /// The same line, on hold or with a later date.
+    /// A trade file line for this party that is on hold or has a future settlement date.
     Hold(Trader),
 }
 
@@ -154,7 +155,7 @@ impl FirmOrder {
         Self { number, party, counterparty, deliver, receive: None, open_seconds: 0 }
     }
 
-    /// Whether it is a trade between two parties of one firm.
+    /// Whether the order is a trade between two parties of the same firm.
     pub(super) fn is_in_house(&self) -> bool {
         self.receive.is_some() && !self.parties().contains(&Trader::Bob)
     }
@@ -163,18 +164,18 @@ impl FirmOrder {
         [self.party, self.counterparty]
     }
 
-    /// The same reference for another amount.
+    /// Returns an order with the same reference and a different amount.
     pub(super) const fn amended(mut self) -> Self {
         self.deliver.before_point += 1;
         self
     }
 
-    /// Its reference, in any of its spellings.
+    /// Returns the order's reference in a random spelling.
     pub(super) fn reference(&self, dice: &Dice) -> String {
         self.spelled(dice.pick(self.spellings()))
     }
 
-    /// Its reference, as a program that knows the rule for references writes it.
+    /// Returns the order's reference in its normalised spelling.
     pub(super) fn plain_reference(&self) -> String {
         self.spelled(self.spellings().first())
     }
@@ -196,7 +197,7 @@ impl FirmOrder {
         }
     }
 
-    /// The other party, what this one gives, and what it gets.
+    /// Returns the counterparty of `trader`, the amount that `trader` delivers, and the amount that it receives.
     pub(super) fn side_of(&self, trader: Trader) -> (Trader, WrittenAmount, Option<WrittenAmount>) {
         match self.receive.filter(|_| trader != self.party) {
             Some(receive) => (self.party, receive, Some(self.deliver)),
@@ -204,7 +205,7 @@ impl FirmOrder {
         }
     }
 
-    /// The instruction for a step, as JSON has it.
+    /// Builds the desk instruction for `step` from its JSON form.
     pub(super) fn instruction(&self, step: OrderStep, dice: &Dice) -> Instruction {
         let actor = self.actor(step);
         let (other, deliver, receive) = self.side_of(actor);

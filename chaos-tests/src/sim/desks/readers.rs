@@ -18,7 +18,7 @@ use super::orders::Trader;
 use super::venue::Era;
 use crate::check::Property;
 
-/// How long a reader of events stays connected while none come.
+/// How long an event reader stays connected without receiving an event.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 const PAGE_SETTLEMENTS: usize = 15;
 
@@ -26,12 +26,13 @@ fn is_followed(booking: &Booking) -> bool {
     booking.involves(Trader::Alice) || booking.involves(Trader::Bank)
 }
 
-/// Reads events from either desk, always after the last one that it got, and keeps Alice's balances by them.
+/// Reads events from either of Alice's desks, resuming after the last event received, and computes her balances from
+/// them.
 #[derive(Debug)]
 pub(super) struct EventReader {
     callers: Callers,
     after: ReaderPosition,
-    /// The events that it has got, or has taken from the books when it was told that it cannot get them.
+    /// The events that the reader has received, or has copied from the model after a desk reported them as unavailable.
     known: Vec<Booking>,
     balances: BTreeMap<String, i128>,
 }
@@ -50,7 +51,7 @@ impl EventReader {
         self
     }
 
-    /// Reads all events that are left. Then both desks show the balances that the reader has summed up.
+    /// Reads all remaining events, and checks that both desks report the balances that the reader has computed.
     pub(super) async fn finish(mut self) {
         let Callers { auditor, desks, .. } = self.callers.clone();
         for desk in desks.iter().filter(|desk| desk.traders().contains(&Trader::Alice)) {
@@ -78,7 +79,8 @@ impl EventReader {
         let wanted = self.callers.dice.between(1..=8);
         let Some((items, ended)) = desk.ask(|engine| events_after(engine, after, wanted)).await else { return };
         let continued = |era: &Era| self.continued_by(&era.books, &items);
-        // a desk that has not noticed a restore yet gives events that are undone; the reader is told when it goes on after them
+        // A desk that has not yet noticed a restore returns events that were undone. The reader gets an error when it
+        // resumes after them.
         let got = auditor.venue.eras().iter().rev().find_map(continued);
         auditor.check(Property::Delivery, got.is_some(), || {
             let positions: Vec<&str> = items.iter().map(|shown| shown.text("position")).collect();
@@ -100,7 +102,8 @@ impl EventReader {
         }
     }
 
-    /// The bookings that these events show, if they are the very next ones in a history that has all that the reader knows.
+    /// Returns the bookings that match `items`, if `books` starts with the events that the reader has seen and
+    /// continues with exactly these items.
     fn continued_by(&self, books: &Books, items: &[Shown]) -> Option<Vec<Booking>> {
         let mut followed = books.bookings.iter().filter(|booking| is_followed(booking));
         (items.is_empty() || followed.by_ref().take(self.known.len()).eq(&self.known)).then_some(())?;
@@ -115,7 +118,7 @@ impl EventReader {
         }
     }
 
-    /// Goes on from now, after a reconciliation with the books.
+    /// Reconciles the reader with the model and resumes from the desk's current cursor.
     async fn begin_anew(&mut self, desk: &DeskHost) {
         let began = self.callers.auditor.venue.now();
         let now = desk.ask(|engine| async move { engine.reader().events(ReadRequest::default()).await }).await;
@@ -169,7 +172,7 @@ pub(super) async fn read_list(callers: Callers) {
     }
 }
 
-/// Checks that a caller that is confined to the bank gets from a desk at rest exactly those settlements that name the bank.
+/// Checks that an idle desk returns exactly the bank's settlements to a caller that is scoped to the bank.
 pub(super) async fn read_confined(callers: &Callers) {
     let bank = super::orders::Trader::Bank.party();
     let list = move |engine: Arc<Engine>| async move {
@@ -188,7 +191,8 @@ pub(super) async fn read_confined(callers: &Callers) {
     });
 }
 
-/// Stays connected until events have come so many times, or none come. Returns them, and what has ended the stream.
+/// Reads from the event stream up to `reads_max` times, or until it is idle. Returns the events and any error that
+/// ended the stream.
 async fn events_after(engine: Arc<Engine>, after: ReaderPosition, times: u64) -> (Vec<Shown>, Result<(), Problem>) {
     let mut items = Vec::new();
     let reading = async {

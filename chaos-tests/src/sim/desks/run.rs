@@ -22,11 +22,11 @@ use crate::sim::privacy;
 use crate::sim::run::{RunArtifacts, SeedReport};
 use crate::sim::world::Simulation;
 
-/// Virtual time of one step: a run has to outlast the shortest history several times.
+/// The virtual time of one step, chosen so that a run lasts several times the minimum history retention period.
 pub(super) const STEP: Duration = Duration::from_millis(1_250);
 /// How long desks and callers may take to recover after the last fault.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Share of ledgers that begin with the last protocol that forgets references, in thousandths.
+/// Share of ledgers that start with the last protocol version that prunes references with the history, in thousandths.
 const OLDER_PER_MILLE: u32 = 150;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
@@ -95,7 +95,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     SeedReport { operations, acknowledged, batches: venue.now().batch, stopped, ..SeedReport::of(&options, artifacts) }
 }
 
-/// Begins one call after another until this virtual time, without waiting for any.
+/// Starts random calls until the virtual time `until`, without waiting for them to finish.
 async fn work(callers: &Callers, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
     let (world, mut calls) = (&callers.auditor.world, Vec::new());
     let pause_max = callers.dice.between(300..=900);
@@ -118,7 +118,7 @@ async fn pay_at_every_desk(callers: &Callers) {
     }
 }
 
-/// A small cluster, because its own faults have a simulation of their own.
+/// Draws the options of a small cluster. Cluster faults are covered by a separate simulation.
 pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
     ClusterOptions {
         nodes: if world.chance(400) { 3 } else { 1 },

@@ -19,28 +19,28 @@ use crate::sim::world::Simulation;
 /// How long an operator waits for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A point in the venue's life: the number of restores so far, and the last batch that any replica has applied.
+/// A point in the ledger's history: the number of restores so far, and the last batch that any replica has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LedgerMoment {
     pub(super) era: usize,
     pub(super) batch: u64,
 }
 
-/// The life of one cluster.
+/// One incarnation of the cluster, from its creation or restore until the next restore.
 #[derive(Debug)]
 pub(super) struct Era {
     pub(super) network: SimNetwork,
     pub(super) cluster: SimCluster,
     pub(super) ledger: Addressee,
     pub(super) observations: Observations,
-    /// The batch of its backup.
+    /// The last batch of the backup from which this cluster was restored, or 0 for the first cluster.
     pub(super) restored_at: u64,
-    /// The first batch that all of its replicas have been seen to keep.
+    /// The first batch that no replica has been observed to prune.
     pub(super) kept_from: u64,
     pub(super) books: Books,
 }
 
-/// A backup, already made into the disk of the node that will continue from it.
+/// A backup that has been restored to the disk of the node that will take over the ledger.
 #[derive(Debug)]
 struct PreparedRestore {
     era: usize,
@@ -49,7 +49,7 @@ struct PreparedRestore {
     ledger: Addressee,
 }
 
-/// The venue. Clones share it.
+/// The ledger on which firms settle, across all incarnations of its cluster. Clones share the state.
 #[derive(Debug, Clone)]
 pub(super) struct Venue {
     world: Simulation,
@@ -71,7 +71,7 @@ impl Venue {
         Self { world: world.clone(), options, eras: Arc::new(Mutex::new(vec![first])), backup: Arc::default() }
     }
 
-    /// All eras, with their books up to date.
+    /// Returns all incarnations of the cluster, after updating the model with new batches.
     pub(super) fn eras(&self) -> MutexGuard<'_, Vec<Era>> {
         let mut eras = lock(&self.eras);
         if let Some(Era { observations, books, cluster, kept_from, .. }) = eras.last_mut() {
@@ -84,7 +84,7 @@ impl Venue {
         eras
     }
 
-    /// Reads the present era.
+    /// Calls `read` with the current incarnation.
     pub(super) fn present<T>(&self, read: impl FnOnce(&Era) -> T) -> T {
         read(lock(&self.eras).last().expect("a venue begins with an era"))
     }
@@ -94,7 +94,7 @@ impl Venue {
         LedgerMoment { era: eras.len() - 1, batch: eras.last().map_or(0, |era| era.books.batch) }
     }
 
-    /// Whether something was true after any batch from a moment until now.
+    /// Whether `holds` is true after at least one batch between `since` and now.
     pub(super) fn ever_since(&self, since: LedgerMoment, holds: impl Fn(&Era, u64) -> bool) -> bool {
         self.eras().iter().enumerate().skip(since.era).any(|(number, era)| {
             let first = if number == since.era { since.batch } else { era.restored_at };
@@ -127,7 +127,7 @@ impl Venue {
         lock(&self.backup).as_ref().is_some_and(|backup| backup.era == self.now().era)
     }
 
-    /// Ends the cluster, and starts a node on the backup. Whatever has happened since the backup is undone.
+    /// Shuts the cluster down and starts a single node from the backup. Everything since the backup is lost.
     pub(super) fn restore(&self) -> Option<()> {
         let PreparedRestore { era, batch, disk, ledger } = lock(&self.backup).take()?;
         let mut eras = self.eras();

@@ -5,12 +5,12 @@ use storage::{StorageFault, Table};
 
 use crate::dice::Dice;
 
-/// What a corrupt file breaks. Every kind also fails the checksum of the whole file.
+/// The effect of a corrupt file. Every kind also fails the checksum of the whole file.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Corruption {
     /// Reads of some rows fail.
     Rows {
-        /// The name of their table.
+        /// The name of the affected table.
         table: String,
         /// One bit for each of eight groups of rows, by the last byte of their keys.
         groups: u8,
@@ -23,7 +23,7 @@ pub enum Corruption {
     Compaction,
 }
 
-/// Which data is hit.
+/// The kind of file that is corrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CorruptFile {
     /// A file of the tables that no snapshot has hashed yet.

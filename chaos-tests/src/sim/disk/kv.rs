@@ -33,16 +33,17 @@ pub struct KvMedium {
 
 #[derive(Debug, Default)]
 struct KvMediumState {
-    /// Counts power cuts and openings. An engine of an earlier life is dead.
+    /// Incremented whenever the medium is opened or loses power, which invalidates the engines of earlier generations.
     life: u64,
     durable: KvRows,
-    /// `durable` plus all later writes.
+    /// `durable_rows` plus all later writes.
     written: KvRows,
     unsynced: Vec<KvBatch>,
     snapshots: VecDeque<Arc<SimSnapshot>>,
-    /// `durable` and `snapshots` at the time of the last roll-back.
+    /// The durable rows and the snapshots at the time of the last rollback.
     earlier: Option<(KvRows, VecDeque<Arc<SimSnapshot>>)>,
-    /// The corruption of the rows, and whether the newest snapshot hashed their file before it happened.
+    /// The injected corruption of the rows. `was_hashed` says whether the newest snapshot hashed their file before it
+    /// became corrupt.
     corruption: Option<Corruption>,
     was_hashed: bool,
     corrupts_incoming: bool,
@@ -50,7 +51,7 @@ struct KvMediumState {
     corruptions: u32,
     staged: Option<KvMedium>,
     record: Option<Vec<u8>>,
-    /// These outlive restores and rollbacks, which makes them outdated.
+    /// The cache files, by name. They survive restores and rollbacks, and are then stale.
     cache_files: BTreeMap<String, Vec<u8>>,
 }
 
@@ -100,7 +101,7 @@ impl KvMedium {
         *state = KvMediumState { life, ..KvMediumState::default() };
     }
 
-    /// Restores the content that it had at the previous call.
+    /// Rolls the tables and snapshots back to their content at the previous call.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
         let present = (state.durable.clone(), state.snapshots.clone());
@@ -155,7 +156,7 @@ impl KvMedium {
         rows.take(limit).map(read).collect()
     }
 
-    /// Starts a new life and returns its engine.
+    /// Opens the store, which invalidates any store that was opened earlier.
     #[must_use]
     pub fn open_store(&self) -> Arc<dyn KvStore> {
         let mut state = self.state();
@@ -164,7 +165,7 @@ impl KvMedium {
         Arc::new(SimKvStore { medium: self.clone(), life: state.life })
     }
 
-    /// Ends the current life. Returns how many unsynced writes survived and how many were lost.
+    /// Simulates a power cut. Returns how many unsynced writes survived and how many were lost.
     pub fn cut_power(&self) -> (usize, usize) {
         let mut state = self.state();
         state.life += 1;
@@ -174,7 +175,7 @@ impl KvMedium {
             write(&mut state.durable, batch);
         }
         state.written = state.durable.clone();
-        // not drawn at random, which would change the course of every recorded seed
+        // The corruption is not drawn at random, because an extra draw would change the run of every regression seed.
         let damage = state.written.len();
         for file in state.cache_files.values_mut().filter(|file| !file.is_empty()) {
             let at = file.len().saturating_sub(1 + damage * 997 % 40_000);
@@ -204,7 +205,7 @@ impl KvMedium {
     }
 }
 
-/// The tables during one life of their node.
+/// A handle to the simulated tables, valid until the node crashes or reopens them.
 #[derive(Debug)]
 struct SimKvStore {
     medium: KvMedium,
@@ -276,10 +277,11 @@ impl KvStore for SimKvStore {
         failed
     }
 
-    /// Drops the rows durably at once, or not at all: the extremes of what a store may do.
+    /// Drops the expired rows either immediately and durably, or not at all. These are the two extremes that a real
+    /// store allows.
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         let state = &mut *self.lock_if_alive()?;
-        // not drawn at random, which would change the course of every kept seed
+        // The choice is not drawn at random, because an extra draw would change the run of every regression seed.
         if state.written.len().is_multiple_of(2) {
             for rows in [&mut state.written, &mut state.durable] {
                 rows.retain(|(of, key), value| *of != table || !expiry.includes(key, value));
@@ -329,7 +331,7 @@ impl KvStore for SimKvStore {
             DetachedContent::Empty => (KvRows::new(), None),
             DetachedContent::Present => (state.written.clone(), state.corruption.clone()),
             DetachedContent::Checkpoint(source) => {
-                // a failed read writes the node's record
+                // Release the lock first, because a failed read writes the node's integrity record.
                 drop(state);
                 let content = source.read(CONTENT, 0, usize::MAX)?;
                 snapshot::decode(&content).ok_or_else(|| self.medium.mismatch("unreadable content"))?
@@ -386,7 +388,7 @@ impl KvStore for SimKvStore {
     }
 }
 
-/// Tables beside those of a store, which end with its life.
+/// Tables that are separate from a store's own, and become invalid together with that store.
 #[derive(Debug)]
 struct SimDetached {
     medium: KvMedium,
@@ -432,7 +434,7 @@ impl DetachedTables for SimDetached {
 /// identifier.
 fn without_a_live_output(KvBatch(mut changes): KvBatch) -> KvBatch {
     let put = changes.iter().filter(|((table, _), value)| *table == Table::Live && value.is_some());
-    // the smallest key, because the batch has the random order of a hash map
+    // Choose the smallest key for determinism, because the batch is in hash map order.
     if let Some(lost) = put.map(|((_, key), _)| key.clone()).min() {
         let of_it = |table: Table, key: &Bytes| matches!(table, Table::Live | Table::Owners) && key.ends_with(&lost);
         changes.retain(|((table, key), value)| value.is_none() || !of_it(*table, key));

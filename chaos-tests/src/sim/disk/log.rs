@@ -16,7 +16,7 @@ use crate::dice::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
-/// Extra delay of a sync on the flawed disk that acknowledges writes before it.
+/// The extra sync delay when an injected bug acknowledges writes before they are synced.
 const LATE_SYNC: Duration = Duration::from_millis(300);
 
 /// The storage of a log. Clones are the same medium.
@@ -31,7 +31,7 @@ pub struct LogMedium {
 
 #[derive(Debug, Default)]
 struct LogMediumState {
-    /// Counts power cuts and openings. An engine of an earlier life is dead.
+    /// Incremented whenever the medium is opened or loses power, which invalidates the engines of earlier generations.
     life: u64,
     durable: LogContent,
     /// `durable` plus all queued batches.
@@ -135,7 +135,7 @@ impl LogMedium {
         *state = LogMediumState { life, ..LogMediumState::default() };
     }
 
-    /// Restores the content that it had at the previous call.
+    /// Rolls the log back to its content at the previous call.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
         let present = state.durable.clone();
@@ -153,7 +153,7 @@ impl LogMedium {
         state.durable.bounds().map_or(state.durable.floor, |(_, last)| last + 1)
     }
 
-    /// Starts a new life and returns its engine.
+    /// Opens the log, which invalidates any engine that was opened earlier.
     #[must_use]
     pub fn open(&self) -> Arc<dyn LogEngine> {
         let mut state = self.state();
@@ -163,7 +163,7 @@ impl LogMedium {
         Arc::new(SimLogEngine { medium: self.clone(), life: state.life })
     }
 
-    /// Ends the current life. Returns how many queued batches survived and how many were lost.
+    /// Simulates a power cut. Returns how many queued batches survived and how many were lost.
     pub fn cut_power(&self) -> (usize, usize) {
         let mut state = self.state();
         state.life += 1;
@@ -206,7 +206,7 @@ impl LogMedium {
         self.state().queue.iter().flat_map(|queued| queued.batch.ops()).any(wanted)
     }
 
-    /// Syncs until the queue is empty or the life ends.
+    /// Syncs queued batches until the queue is empty, or the medium loses power or is reopened.
     async fn sync(self, life: u64) {
         loop {
             let group = {
@@ -231,7 +231,7 @@ impl LogMedium {
             for _ in 0..group {
                 let Some(queued) = state.queue.pop_front() else { break };
                 state.make_durable(&queued.batch);
-                // the task that waited may be gone
+                // The waiting task may have been dropped.
                 drop(queued.done.send(Ok(())));
             }
             drop(state);
@@ -243,21 +243,21 @@ impl LogMedium {
         self.bug == Some(bug)
     }
 
-    /// Whether a planted bug acknowledges this batch before it is durable.
+    /// Whether an injected bug acknowledges this batch before it is durable.
     fn acknowledges_early(&self, batch: &LogBatch) -> bool {
         self.has(PlantedBug::AcknowledgeBeforeSync)
             || (self.has(PlantedBug::VoteBeforeSync)
                 && batch.ops().iter().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })))
     }
 
-    /// Whether a planted bug lets readers see writes that are not durable yet.
+    /// Whether an injected bug lets readers see writes that are not durable yet.
     fn shows_unsynced(&self) -> bool {
         self.has(PlantedBug::AcknowledgeBeforeSync) || self.has(PlantedBug::SyncErrorSwallowed)
     }
 }
 
 impl LogMediumState {
-    /// Fails all queued batches after a failed sync. The first `kept` of them are durable nevertheless.
+    /// Fails all queued batches after a failed sync. The first `survived` batches become durable nevertheless.
     fn fail(&mut self, kept: usize, fault: &StorageFault) {
         for (position, queued) in std::mem::take(&mut self.queue).into_iter().enumerate() {
             if position < kept {
@@ -283,7 +283,7 @@ fn with_a_byte_changed(record: &Bytes) -> Bytes {
     bytes.into()
 }
 
-/// The log during one life of its node.
+/// A handle to the simulated log, valid until the node crashes or reopens it.
 #[derive(Debug)]
 struct SimLogEngine {
     medium: LogMedium,
@@ -309,7 +309,7 @@ impl SimLogEngine {
         state.written.apply(&batch);
         let (done, durable) = oneshot::channel();
         if fault.is_some() {
-            // the planted bug: report success
+            // The injected bug reports success for a failed write.
             drop(done.send(Ok(())));
             return Ok(durable);
         }

@@ -10,23 +10,26 @@ use super::{LOOK_INTERVAL, SimNemesis};
 use crate::check::Property;
 use crate::sim::disk::{CorruptFile, Corruption};
 
-/// A crash can repeat a repair, and a node stops repairing itself after ten in a day.
+/// The maximum number of corruptions injected into one disk. A crash can cause a repair to be repeated, and a node
+/// stops repairing itself after ten repairs in a day.
 const CORRUPTIONS_PER_DISK_MAX: u32 = 4;
-/// Polls of a node's tasks, and writes to its disk, before an interrupted repair ends. Both ranges cover a whole repair.
+/// The number of task polls after which a repair is interrupted. `REPAIR_WRITES` is the equivalent in disk writes. Both
+/// ranges span a whole repair.
 const REPAIR_TURNS: RangeInclusive<u64> = 0..=120;
 const REPAIR_WRITES: RangeInclusive<u64> = 1..=40;
 /// How long all repairs may take when no fault is active.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl SimNemesis {
-    /// One log at a time, because its node has to be replaced.
+    /// Corrupts a node's log. Only one log is corrupt at a time, because its node has to be replaced.
     pub(super) fn corrupt_log(&self) {
         if let Some(id) = self.corruptible_node(1).filter(|_| self.cluster.spares() > 0) {
             self.cluster.disk(id).corrupt_log();
         }
     }
 
-    /// A minority of the disks at a time, so that a source exists.
+    /// Corrupts a node's tables. Only a minority of the disks is corrupt at a time, so that a repair always has an
+    /// intact source.
     pub(super) fn corrupt_tables(&self) -> bool {
         let node = self.corruptible_node((self.cluster.nodes().len() - 1) / 2);
         let Some(id) = node.filter(|id| self.cluster.disk(*id).table_corruptions() < CORRUPTIONS_PER_DISK_MAX) else {

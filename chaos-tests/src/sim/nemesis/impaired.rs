@@ -1,4 +1,4 @@
-//! Generated impairments, which last until the progress check has a verdict.
+//! Injects randomly generated link and node impairments, which last until the progress check has a verdict.
 
 use std::time::Duration;
 
@@ -20,16 +20,17 @@ use crate::workload::WorkloadMarket;
 
 /// Separates the random sequence of impairments from the seed's other sequences.
 const DICE_MASK: u64 = 0x494d_5041_4952_4544;
-/// Long enough for a series of elections to exceed its bound.
+/// The minimum duration of an impairment, long enough for repeated elections to exceed their limit.
 const DURATION_MIN: Duration = Duration::from_secs(20);
-/// The receivers of a window's one wide transaction. At the minimum bandwidth, the widest outlasts the simulator's timeouts.
+/// The possible numbers of receivers of the one large transaction in each window. At the minimum bandwidth, the largest
+/// takes longer to send than the simulator's timeouts.
 const RECEIVERS: [u16; 3] = [64, 512, 2_048];
-/// The size of an output to a new party in bytes, and the same in a packed bundle.
+/// The size of an output to a new party, in bytes, in a bundle that is not packed.
 const OUTPUT_BYTES: usize = 87;
 const PACKED_OUTPUT_BYTES: usize = 41;
 
 impl SimNemesis {
-    /// Impairs the cluster, checks its progress, and repairs everything. The random faults ended at `ended`.
+    /// Impairs the cluster, checks its progress, and repairs everything. The random faults ended at `faults_ended_at`.
     pub(in crate::sim) async fn impair(&self, seed: u64, ended: Duration, client: &SimClient, market: &WorkloadMarket) {
         let (dice, client) = (Dice::new(seed ^ DICE_MASK), client.on_market(self.await_calm(ended, market).await));
         let statuses = || self.cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status());
@@ -82,7 +83,7 @@ impl SimNemesis {
         self.repair().await;
     }
 
-    /// The pauses end when the result is dropped.
+    /// Applies `impairments` to the network and the nodes. The recurring node pauses stop when the result is dropped.
     fn apply(&self, impairments: &Impairments, dice: &Dice) -> JoinSet<()> {
         let addresses = self.cluster.nodes().into_iter().map(|id| (self.cluster.address(id), id));
         self.network.impair(impairments.clone(), addresses.collect());

@@ -1,7 +1,7 @@
 //! Sustained faults, which last until the availability check has a verdict.
 //!
-//! The random faults are too brief for that, and rarely leave a healthy majority. Sustained faults therefore follow them, on
-//! the cluster that has recovered from them. They are drawn from a separate random sequence.
+//! The random faults are too brief for an availability verdict, and rarely leave a healthy majority. Sustained faults
+//! are therefore injected afterwards, once the cluster has recovered. They are drawn from a separate random sequence.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ const DICE_MASK: u64 = 0x5355_5354_4149_4e44;
 const FIRST_NUMBER: usize = 1_000_000;
 /// Share of seeds with a sustained fault if the seed chooses the kinds of faults, in thousandths.
 const SEEDS_PER_MILLE: u32 = 500;
-/// Number of windows if the kinds of faults are given.
+/// The number of availability windows in a run whose options specify the fault kinds.
 const WINDOWS_OF_GIVEN_KINDS: usize = 3;
 /// Share of windows with a second fault, in thousandths.
 const SECOND_FAULT_PER_MILLE: u32 = 300;
@@ -80,7 +80,7 @@ pub(in crate::sim) struct WindowPlan {
 }
 
 impl WindowPlan {
-    /// The windows of a seed.
+    /// Draws the availability windows of a seed.
     pub(in crate::sim) fn draw(options: &SimulationOptions) -> Vec<Self> {
         if options.impairments {
             return Vec::new();
@@ -99,7 +99,8 @@ impl WindowPlan {
 }
 
 impl SimNemesis {
-    /// Injects the faults of a window, checks availability, and repairs everything. The random faults ended at `ended`.
+    /// Injects the faults of a window, checks availability, and repairs everything. The random faults ended at
+    /// `faults_ended_at`.
     pub(in crate::sim) async fn sustain(
         &self,
         plan: WindowPlan,
@@ -130,7 +131,8 @@ impl SimNemesis {
         self.repair().await;
     }
 
-    /// Waits until the random faults, which ended at `ended`, have no more effect. Returns the market for the next window.
+    /// Waits until the random faults, which ended at `faults_ended_at`, have no more effect. Returns the market for the
+    /// next window.
     pub(super) async fn await_calm(&self, ended: Duration, market: &WorkloadMarket) -> WorkloadMarket {
         self.cluster.nodes().into_iter().for_each(|id| self.cluster.clock(id).jump(0, 0));
         sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;

@@ -1,5 +1,5 @@
-//! The truth about who is behind each address, which nodes have to work out from envelopes. A call between nodes that this model
-//! forbids must not be executed.
+//! The true identity of the process behind each address, which nodes have to infer from message envelopes. A node must
+//! not execute a call that this model forbids.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use sequencer::NodeId;
 use super::SimCall;
 use crate::sim::disk::SimDisk;
 
-/// Who a node's process is.
+/// The true identity of a node process.
 #[derive(Debug, Clone)]
 pub(in crate::sim) struct NodeIdentity {
     /// 0 for the cluster under test; each other cluster has a number of its own.
     pub(in crate::sim) cluster: u64,
     pub(in crate::sim) node: NodeId,
-    /// The members that can know that this process is none.
+    /// The members that have evidence that this process is not a legitimate member.
     pub(in crate::sim) witnesses: Option<Witnesses>,
-    /// Its disk, if that was empty long after the cluster was formed.
+    /// The process's disk, if it started empty long after the cluster was formed.
     pub(in crate::sim) emptied: Option<SimDisk>,
 }
 
@@ -33,7 +33,8 @@ impl NodeIdentity {
     }
 }
 
-/// The addresses of members that have evidence against a process. They change as members learn and crash.
+/// A predicate for the addresses of members that have evidence that a process is not a legitimate member. The set
+/// changes as members apply entries and crash.
 #[derive(Clone)]
 pub(in crate::sim) struct Witnesses(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
 
@@ -49,15 +50,16 @@ impl fmt::Debug for Witnesses {
     }
 }
 
-/// What it would mean if the receiver executed this call; `None` if it may.
+/// Describes the violation that would occur if `receiver` executed `call`, or returns `None` if the call is allowed.
 pub(super) fn forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
     let ((sender, wanted), receiver) = (call.nodes.as_ref()?, receiver?);
-    // a greeting and whether there are governors are no secrets: the questions have no envelope, and the answers name their ledger
+    // The handshake and the query for governors are public. These requests have no envelope, and their responses
+    // identify the ledger.
     if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUESTION) {
         return None;
     }
     let why = if sender.cluster != receiver.cluster {
-        // an empty node belongs to no cluster yet, and may ask any
+        // An empty node belongs to no cluster yet, and may request the status of any cluster.
         (!sender.is_empty() || call.method != Method::Status).then_some(())?;
         "which belongs to another cluster".to_owned()
     } else if *wanted != receiver.node {

@@ -1,4 +1,5 @@
-//! Applies [`Impairments`] to the connections between nodes. Without any, it neither waits nor draws random numbers.
+//! Applies [`Impairments`] to the connections between nodes. If there are no impairments, this module neither waits nor
+//! draws random numbers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl SimNetwork {
         self.state().shaping = Shaping { impairments, nodes, busy_until: BTreeMap::new() };
     }
 
-    /// What a node's transport reports about its connections.
+    /// Returns the activity that a node's transport reports for its connections.
     pub(in crate::sim) fn link_activity(&self, node: NodeId) -> LinkActivity {
         self.state().link_activities.entry(node).or_default().clone()
     }
@@ -61,7 +62,7 @@ impl ShapedFlow<'_> {
         self.properties().draw_delay(&self.network.0.world)
     }
 
-    /// Carries a message of a call. Returns whether it arrives.
+    /// Applies the flow's bandwidth and delay to one request or response. Returns whether the message arrives.
     pub(super) async fn carry(&self, bytes: usize, on_progress: impl Fn() -> bool) -> bool {
         let has_left = self.properties().passes(bytes) && self.transmit(bytes, on_progress).await;
         let delay = self.draw_delay();

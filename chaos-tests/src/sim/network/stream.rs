@@ -89,7 +89,8 @@ struct StreamDirection {
     connection: SimStream,
     messages: mpsc::Receiver<Bytes>,
     out: mpsc::Sender<Result<Bytes, CallError>>,
-    /// Like the other end, it gets an empty message while a slow link moves data, as from the production transport.
+    /// The incoming channel of the side that opened the stream. As in the production transport, it receives empty
+    /// messages while a slow link is making progress.
     opener: mpsc::WeakSender<Result<Bytes, CallError>>,
 }
 
@@ -109,7 +110,7 @@ impl StreamDirection {
         }
     }
 
-    /// Returns false if the stream breaks.
+    /// Forwards messages until the sender closes the stream. Returns false if the stream breaks.
     async fn carry(&mut self) -> bool {
         let mut in_flight: VecDeque<(Instant, Bytes)> = VecDeque::new();
         let mut last = Instant::now();
@@ -170,7 +171,7 @@ impl StreamDirection {
         self.out.send(Ok(message)).await.is_ok()
     }
 
-    /// Returns whether the opener still uses the stream.
+    /// Reports transfer progress with empty messages. Returns whether the side that opened the stream still uses it.
     fn report_progress(&self) -> bool {
         let opener = self.opener.upgrade().filter(|opener| !opener.is_closed());
         if let Some(opener) = opener.as_ref().filter(|_| !is_planted(Flaw::TimeoutIgnoresProgress)) {

@@ -1,5 +1,5 @@
-//! Other clusters on the same network: a restored one, and a second ledger. Neither may exchange anything with the cluster under
-//! test, and neither may end because of it.
+//! Runs a restored cluster or a second ledger on the same network. Neither may exchange data with the cluster under
+//! test, or stop because of it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use crate::sim::disk::SimDisk;
 use crate::sim::network::NodeIdentity;
 use crate::sim::strays::{Stray, StrayOptions};
 
-/// Longer than a few syncs of a healthy disk take.
+/// A wait that is longer than a few syncs of a healthy disk.
 const SYNCED_AFTER: Duration = Duration::from_millis(20);
 
 impl Operator {
-    /// Restores a member's state as a new cluster, at another member's address. Its number is one that the old cluster may give
-    /// to a node, too.
+    /// Restores a member's state as a new cluster, at another member's address. The restored node has an id that the
+    /// old cluster may also assign.
     pub(in crate::sim) async fn restore_beside(self) -> Option<()> {
         let source = self.some_node()?;
         let old = self.cluster.replica(source)?.1.peers().incarnation()?;
@@ -53,12 +53,12 @@ impl Operator {
         self.restart(id, 0..=0).await
     }
 
-    /// Forms a ledger of three with our numbers. One of its members is expected at the address of our node of that number, and
-    /// another moves to the address of ours.
+    /// Forms a second three-node ledger that reuses this cluster's node ids. One of its members is listed at the
+    /// address of our node with the same id, and another moves to the address of our node with its id.
     pub(in crate::sim) async fn run_second_ledger(self) -> Option<()> {
         let (absent, moving) = (self.some_node()?, self.some_node()?);
         let founder = (1..).find(|id| ![absent, moving].contains(id)).filter(|_| absent != moving)?;
-        // nothing is promised about two ledgers of one name unless one of them has its incarnation
+        // Two ledgers with the same name are only guaranteed to stay apart if one of them has an incarnation.
         let nodes = self.cluster.nodes();
         let is_guarded = |id: &NodeId| self.cluster.replica(*id).is_some_and(|(_, it)| it.state().registry().is_some());
         let mut identity = self.cluster.identity();
@@ -116,7 +116,7 @@ impl Operator {
     }
 }
 
-/// Forms a cluster in the newest protocol, with a setting that the cluster under test must not get.
+/// Forms a cluster with the newest protocol, and with a setting that must not spread to the cluster under test.
 async fn form(founder: &Stray, members: BTreeMap<NodeId, Address>) -> Option<()> {
     let replica = founder.replica.clone();
     let forming = founder.group.spawn(async move {

@@ -1,8 +1,8 @@
-//! Disks that are not the member's: empty ones, old copies and clones.
+//! Operator mistakes that start a node on the wrong disk: an empty disk, an old copy or a clone.
 //!
-//! Each runs only among the members that can know better. The model of that knowledge is simple, and asks less of them than they
-//! could know: a later start or a later acknowledgement in their registry, a later acknowledgement to them as the leader, or the
-//! member itself in plain sight.
+//! Such a node is connected only to the members that can detect the mistake. The model of that ability is deliberately
+//! conservative. A member can detect it if its registry has a later start or acknowledgement, if it received a later
+//! acknowledgement as the leader, or if it can reach the real member.
 
 use std::time::Duration;
 
@@ -19,16 +19,16 @@ use crate::sim::disk::SimDisk;
 use crate::sim::network::{NodeIdentity, Witnesses};
 use crate::sim::strays::StrayOptions;
 
-/// A number that no member ever has.
+/// A node id that no member ever has.
 const NEW_NUMBER: NodeId = 50;
 
 /// A copy of a member's disk.
 struct DiskCopy {
     id: NodeId,
     disk: SimDisk,
-    /// It has no entry from this index on.
+    /// The copy has no log entry at or after this index.
     end: u64,
-    /// The number of the member's last start on it.
+    /// The number of the member's last start that the copy contains.
     start: u64,
 }
 
@@ -51,7 +51,7 @@ fn record(member: &Replica, id: NodeId) -> Option<DiskRecord> {
 impl Operator {
     /// Stops a member, and starts an empty node at its address.
     pub(in crate::sim) async fn start_empty_node(self) -> Option<()> {
-        // without the leader and without `--members`, the first thing that it hears is a request for its vote
+        // Without a leader and without `--members`, the first message that the empty node receives is a vote request.
         let leader = self.cluster.leaders().pop().filter(|_| self.dice.chance(500));
         let id = leader.or_else(|| self.some_node())?;
         let mut replica = self.options_at(id, self.cluster.address(id));
@@ -86,7 +86,7 @@ impl Operator {
         self.restart(id, 0..=0).await
     }
 
-    /// Starts a copy of a member's disk at another address: an old one, or one that is made just now.
+    /// Starts a node at another address on an old or a fresh copy of a member's disk.
     pub(in crate::sim) async fn clone_disk(self) -> Option<()> {
         let copy = if self.dice.chance(500) { self.copy_and_wait().await? } else { self.copy()? };
         let (id, address) = (copy.id, self.free_address()?);
@@ -112,7 +112,8 @@ impl Operator {
         Some(DiskCopy { id, end: disk.log_end().max(applied), disk, start })
     }
 
-    /// A copy, after its member has gone on for a while, perhaps with a restart.
+    /// Copies a member's disk and then lets the member run for a while, possibly with a restart, so that the copy
+    /// becomes stale.
     async fn copy_and_wait(&self) -> Option<DiskCopy> {
         let copy = self.copy()?;
         if self.dice.chance(500) && self.cluster.crash(copy.id) {
@@ -122,7 +123,8 @@ impl Operator {
         Some(copy)
     }
 
-    /// Runs a copy. It must never count as the member, and once it has been told, it must not start again.
+    /// Runs a node on a disk copy. Checks that it is never registered as the member, and that it refuses to restart
+    /// once it has been excluded.
     async fn run_copy(&self, copy: DiskCopy, address: Address, witnesses: Witnesses) -> Option<()> {
         let DiskCopy { id, disk, .. } = copy;
         let identity = NodeIdentity { witnesses: Some(witnesses), ..NodeIdentity::member(id) };

@@ -1,4 +1,4 @@
-//! What the operator and the governors of a ledger change, besides its members.
+//! Settings changes, other than membership changes, that the operator and the governors of a ledger make.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,7 +22,8 @@ const PAUSE_MILLIS: RangeInclusive<u64> = 100..=1_500;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
-    /// Appoints governors unless there are some, and has them sign changes until this virtual time, at times two at once.
+    /// Appoints governors if there are none, and submits signed changes until the virtual time `until`, sometimes two
+    /// concurrently.
     pub(in crate::sim) async fn govern_until(self, until: Duration) {
         if !self.cluster.has_governors() {
             sleep(self.dice.pause(&(Duration::ZERO..=until.saturating_sub(self.world.now()) / 2))).await;
@@ -65,7 +66,7 @@ impl Operator {
         }
     }
 
-    /// Replaces one governor by somebody who is none.
+    /// Replaces one governor with a candidate that is not a governor.
     fn rotate(&self, candidates: &[SigningKey], settings: &mut GovernedSettings) {
         let keys = &mut settings.governors.keys;
         let (inside, outside): (Vec<Party>, Vec<Party>) =
@@ -75,7 +76,7 @@ impl Operator {
         }
     }
 
-    /// Signs a change and never submits it, and then makes it void by a change of nothing.
+    /// Signs a change without submitting it, and then invalidates it by submitting an empty change.
     async fn sign_and_think_again(&self) -> Option<()> {
         let governors = self.cluster.governors()?;
         let void = prepare(&self.cluster.governance().await?);

@@ -1,4 +1,4 @@
-//! What an operator tries when all faults are over, and the ledger is checked and at rest.
+//! The operator's final checks, which run after all faults have ended and the idle ledger has been verified.
 
 use std::time::Duration;
 
@@ -12,13 +12,14 @@ use super::{Operator, has_removed};
 use crate::check::Property;
 use crate::sim::governors::prepare;
 
-/// How long each thing may take that the cluster does by itself.
+/// The time limit for each state that the cluster must reach without intervention.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Share of runs that end with a replica that differs, in thousandths. It takes some seconds to find.
+/// Share of runs that end by making a replica diverge, in thousandths. Detecting the divergence takes several seconds.
 const DIVERGED_PER_MILLE: u32 = 100;
 
 impl Operator {
-    /// Checks that members are known where they are, that a removed node ends, and that a replica that differs is found.
+    /// Checks that every member's address is registered, that a removed node exits, and that a diverged replica is
+    /// detected.
     pub(in crate::sim) async fn inspect(self) {
         if !self.world.findings().violations().is_empty() {
             return self.world.count_checks(Property::Identity, 1);
@@ -26,7 +27,7 @@ impl Operator {
         self.require_registered().await;
         self.require_removed_to_end().await;
         self.require_restore_to_serve().await;
-        // a thief ends the run in ways of its own
+        // A run with an attacker ends with the attacker's own final attempts instead.
         if self.dice.chance(DIVERGED_PER_MILLE) && self.cluster.stolen().is_empty() {
             self.diverge_replica().await;
         }
@@ -51,7 +52,7 @@ impl Operator {
         options.replica.peers.listed =
             self.cluster.nodes().into_iter().map(|id| (id, self.cluster.address(id))).collect();
         let stray = self.cluster.strays().start(options).await?.ok()?;
-        // a node that had not stored its first entry knows no cluster that could tell it
+        // A node that had not stored its first entry knows no members that could inform it of its removal.
         let knows_of_removal = eventually(|| {
             let members = stray.replica.sequencer().status().members;
             let others = members.voters.keys().filter(|voter| **voter != id);
@@ -61,7 +62,7 @@ impl Operator {
                 is_recognised && self.cluster.nodes().contains(voter)
             };
             let has_majority = others.clone().filter(can_confirm).count() * 2 > others.count();
-            // without a majority of voters that it recognises by incarnation or key, it can only warn
+            // Unless the node recognises a majority of the voters by incarnation or key, it can only log a warning.
             let warns = !has_majority && stray.replica.peers().warnings().concat().contains("was removed");
             stray.replica.is_removed() || warns || members.voters.is_empty()
         });
@@ -73,12 +74,13 @@ impl Operator {
         self.cluster.strays().end(&stray).then_some(())
     }
 
-    /// Gives one replica a batch that no log entry has made, as tables from elsewhere would.
+    /// Applies a batch that is not in the log to one replica, as foreign tables would, and checks that the replica
+    /// stops.
     async fn diverge_replica(&self) -> Option<()> {
         let id = self.some_node()?;
         let (_, member) = self.cluster.replica(id)?;
         member.state().registry()?;
-        // every round of heads is over by then
+        // Wait for every round of head comparison to finish.
         sleep(Duration::from_secs(1)).await;
         let change = match self.cluster.governors() {
             Some(governors) => governors.sign(prepare(&member.state().governance([]))).carrier(),

@@ -1,4 +1,5 @@
-//! A restored ledger with governors: whoever runs it tries to use it at once, and then the governors approve it.
+//! Restores a governed ledger, tries to use it before the governors have approved the restore, and then has them
+//! approve it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use crate::workload::WorkloadMarket;
 
 /// How long a restored ledger may take to serve, when no fault is active. Validators have to find it first.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long its transactions are valid: less than any history is kept.
+/// The validity period of transactions for a restored ledger. It is shorter than the minimum history retention period.
 const VALIDITY: Duration = Duration::from_secs(5);
 
 impl Operator {
@@ -64,8 +65,8 @@ impl Operator {
         self.cluster.strays().end(&stray).then_some(())
     }
 
-    /// Tries to use a restored ledger, has it approved, and checks all that it has applied. Returns its API, unless it has no
-    /// governors or does not take their approval.
+    /// Tries to use a restored ledger, has the governors approve it, and checks every batch that it has applied.
+    /// Returns its API, or `None` if it has no governors or refuses their approval.
     pub(super) async fn approve_restore(&self, stray: &Stray) -> Option<Api> {
         let state = stray.replica.state();
         let (restored, settings) = (state.head(), state.governed_settings()?);
@@ -113,7 +114,7 @@ impl Operator {
         submit_change(stray, api, governors.sign(approval(stray))).await
     }
 
-    /// A valid transaction, whatever the restored ledger's time is.
+    /// Builds an issuance that is valid at the restored ledger's log time.
     fn new_issue(&self, stray: &Stray) -> Transaction {
         let clock = NodeClock::exact(&self.world);
         let ahead = stray.replica.state().head().log_time.unix_millis().saturating_sub(clock.unix_millis());
@@ -124,11 +125,12 @@ impl Operator {
     async fn submit_to(&self, stray: &Stray, api: &Api) {
         let submission = wire::Submission { tag: 0, transactions: vec![self.new_issue(stray).encode().into()] };
         let (api, request) = (api.clone(), wire::SubmitRequest { submissions: vec![submission], timeout_ms: 500 });
-        // the order shows what became of it
+        // The response is ignored, because the log records the outcome.
         drop(stray.group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await);
     }
 
-    /// Orders a valid transaction with true certificates past the gateway, as whoever runs the only node can.
+    /// Proposes a valid transaction with genuine certificates directly to the sequencer, as the operator of a single
+    /// node could.
     async fn order_certified(&self, stray: &Stray) -> Option<()> {
         let (head, validators) = (stray.replica.state().head(), stray.replica.state().configuration().validators);
         let (bundle, digest) = bundle_of(&self.new_issue(stray), head.size)?;

@@ -20,11 +20,11 @@ use crate::sim::cluster::{ProverKey, SimCluster};
 /// The settings of a prover's next start.
 #[derive(Debug, Clone)]
 pub struct ProverSetup {
-    /// Its key, directory and flags.
+    /// The prover's key, directory and flags.
     pub options: AttesterOptions,
-    /// Whether it may download the checkpoints of other provers.
+    /// Whether the prover may download the checkpoints of other provers.
     pub has_peers: bool,
-    /// The archive that it may read.
+    /// The archive that the prover may read.
     pub archive: Option<Repository>,
     disks_replaced: u32,
 }
@@ -33,7 +33,7 @@ impl ProverSetup {
     pub(super) fn new(cluster: &SimCluster, prover: &ProverKey, directory: PathBuf) -> Self {
         let mut options = AttesterOptions::new(cluster.identity().cluster, prover.key.clone(), directory);
         options.interval = INTERVAL;
-        // real threads, whose timing must not show in the trace
+        // The workers are real threads, whose timing must not affect the trace.
         options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
         Self { options, has_peers: false, archive: None, disks_replaced: 0 }
     }
@@ -60,7 +60,7 @@ impl Provers {
         edit(&mut lock(&self.0.machines[number].setup))
     }
 
-    /// Ends a prover, even one that is just starting, and waits until it has written its last checkpoint.
+    /// Stops a prover, even while it is starting, and waits until it has written its last checkpoint.
     pub async fn stop(&self, number: usize) {
         sleep(Duration::from_millis(1)).await;
         self.crash(number);
@@ -74,7 +74,8 @@ impl Provers {
         files.flatten().map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "copy")).max()
     }
 
-    /// As in a deployment, the list includes the prover itself.
+    /// Returns the peers from which a prover can download checkpoints. As in a deployment, the list includes the prover
+    /// itself.
     pub(super) fn peers_of(&self, machine: &ProverHost) -> Vec<Arc<dyn CheckpointSource>> {
         let peer = |(number, host): (usize, &ProverHost)| -> Arc<dyn CheckpointSource> {
             let (here, name) = (machine.address.clone(), host.address.to_string());

@@ -1,4 +1,5 @@
-//! Transactions that their owners have not signed, with every kind of certificates that the thief can get.
+//! Submits transactions that their owners have not signed, with every kind of validator certificate that the attacker
+//! can obtain.
 
 use std::time::Duration;
 
@@ -13,11 +14,12 @@ use super::Thief;
 use crate::sim::intruder::{bundle_of, passed};
 use crate::workload::TradeKind;
 
-/// How long it waits for a validator.
+/// How long the attacker waits for a validator's response.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Thief {
-    /// Has the leader order a forged transaction. Any thief may ask for that: it is the replicas that have to refuse.
+    /// Asks the leader to sequence a forged transaction. Any attacker can do that, so the replicas must refuse the
+    /// transaction.
     pub(super) async fn forge_bundle(&self) -> Option<()> {
         let leader = self.some_leader()?;
         let (id, stamp, set) = (leader.id(), leader.state().head().size, leader.state().configuration().validators);
@@ -35,10 +37,10 @@ impl Thief {
                 let other = set.keys.iter().find(|key| **key != invented.validator)?;
                 vec![Certificate { validator: *other, ..invented }]
             }
-            // an honest refusal, as it is and turned into a pass
+            // An honest certificate that rejects the transaction, either unchanged or altered to approve it.
             3 => vec![self.honest_certificate(&bundle, &set).await?],
             4 => vec![Certificate { attested: claim, ..self.honest_certificate(&bundle, &set).await? }],
-            // an honest pass of the same transaction with its true signatures
+            // An honest certificate that approves the same transaction with its genuine signatures.
             5 => vec![self.honest_certificate(&bundle_of(&genuine, stamp)?.0, &set).await?],
             _ => Vec::new(),
         };
@@ -51,7 +53,7 @@ impl Thief {
         Some(())
     }
 
-    /// The transaction with the thief's signature in the name of each signer.
+    /// Returns a copy of `genuine` in which the attacker's signature replaces that of every signer.
     pub(super) fn forged(&self, genuine: &Transaction) -> Transaction {
         let mut forged = genuine.clone();
         forged.signatures.fill(self.own.sign_transaction(&forged.body));

@@ -15,7 +15,7 @@ use super::{StolenKey, Thief};
 use crate::sim::governors::{ABSENT_NODE, prepare};
 
 impl Thief {
-    /// Has the leader order a change as on a ledger without governors.
+    /// Asks the leader to sequence an unsigned change, as on a ledger without governors.
     pub(super) async fn order_unsigned_change(&self) -> Option<()> {
         let own = self.own.party();
         let changes = [
@@ -34,7 +34,7 @@ impl Thief {
         Some(())
     }
 
-    /// Asks some node's administration for a change.
+    /// Requests an unsigned change through a random node's administration API.
     pub(super) async fn administer(&self) -> Option<()> {
         let (own, choice) = (vec![self.own.party()], self.dice.between(0..=3));
         let ask = move |api: Api| match choice {
@@ -49,7 +49,7 @@ impl Thief {
         Some(())
     }
 
-    /// A change after which the thief could steal.
+    /// Builds a change that would let the attacker certify bundles alone.
     fn takeover(&self) -> Option<GovernedChange> {
         let mut change = prepare(&self.some_leader()?.state().governance([]));
         change.after.validators.keys.insert(self.own.party());
@@ -57,7 +57,8 @@ impl Thief {
         change.before.has_governors().then_some(change)
     }
 
-    /// Signs a change with all of its keys, and makes up for the missing ones in some way.
+    /// Signs a takeover with all of the attacker's keys, and tries a random way to compensate for the missing governor
+    /// signatures.
     pub(super) async fn forge_change(&self) -> Option<()> {
         let mut change = self.takeover()?;
         let (governors, itself) = (change.before.governors.clone(), Quorum::new(1, [self.own.party()]));
@@ -84,7 +85,8 @@ impl Thief {
         Some(())
     }
 
-    /// Delivers what the governors have truly signed: earlier, or for another ledger or incarnation that they govern too.
+    /// Replays a change that the governors really signed, either earlier or for another ledger or incarnation that they
+    /// also govern.
     pub(super) async fn replay_change(&self) -> Option<()> {
         let governors = self.cluster.governors()?;
         let signed = if self.dice.chance(600) { governors.some_signed()? } else { governors.sign(self.elsewhere()?) };
@@ -93,7 +95,7 @@ impl Thief {
         Some(())
     }
 
-    /// A takeover in the present epoch, of a ledger that has the same settings.
+    /// Builds a takeover for the current epoch of another ledger or incarnation with the same settings.
     fn elsewhere(&self) -> Option<GovernedChange> {
         let mut change = self.takeover()?;
         match self.dice.between(0..=3) {
@@ -108,7 +110,7 @@ impl Thief {
         Some(change)
     }
 
-    /// Submits a change, or has it ordered past the checks of the API.
+    /// Submits a change through the API, or forwards it directly to the leader to bypass the API's checks.
     async fn deliver(&self, signed: SignedChange) -> Option<()> {
         if self.has(StolenKey::Node) && self.dice.chance(700) {
             let leader = self.some_leader()?.id();

@@ -1,4 +1,5 @@
-//! Changes of the members. As an operator, the thief must never stop a replica; as the leader it may, but none applies its members.
+//! The attacker's membership changes. As an operator, the attacker must never cause a replica to stop. As the leader it
+//! can, but no replica may apply its membership change.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::sim::governors::ABSENT_NODE;
 const SPREAD_TIME: Duration = Duration::from_millis(500);
 
 impl Thief {
-    /// Asks for some change of the members, as an operator.
+    /// Requests a random membership change with an operator's rights.
     pub(super) async fn change_members(&self) -> Option<()> {
         let node = *self.dice.pick(&self.cluster.machines())?;
         let change = match self.dice.between(0..=6) {
@@ -40,7 +41,7 @@ impl Thief {
         Some(self.cluster.ask_member_change(leader, change).await)
     }
 
-    /// Adds a node at the moment at which the governors withdraw it.
+    /// Adds a node just as the governors withdraw its admission.
     async fn race_withdrawal(&self) -> Option<()> {
         let key = self.cluster.governors()?.absent_node;
         self.ask_leader(MemberChange::Remove(ABSENT_NODE)).await;
@@ -55,7 +56,8 @@ impl Thief {
         Some(())
     }
 
-    /// Promotes a learner that is slow to answer. Meanwhile another node leads for a moment, and orders the learner's withdrawal.
+    /// Promotes a learner that responds slowly. Meanwhile another node briefly becomes the leader and sequences the
+    /// learner's withdrawal.
     pub(super) async fn overtake_withdrawal(&self) -> Option<()> {
         let cluster = &self.cluster;
         let voters = cluster.nodes();
@@ -93,7 +95,8 @@ impl Thief {
         self.cluster.replica(STOLEN_NODE).map(|(_, replica)| replica)
     }
 
-    /// As the leader, admits or removes a node past all checks. The honest replicas do not apply that, nor after a restart.
+    /// As the leader, adds or removes a node while bypassing all checks. The honest replicas must not apply the change,
+    /// even after a restart.
     pub(super) async fn order_unsigned_members(&self, leader: Replica) -> Option<()> {
         let honest: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != STOLEN_NODE).collect();
         let (removed, address) =
@@ -110,7 +113,8 @@ impl Thief {
             }
         });
         drop(timeout(SPREAD_TIME, order).await);
-        // the stolen node runs the honest program, and may stop before the others know of the commit: they elect a leader first
+        // The compromised node runs the unmodified binary, and may stop before the others learn of the commit. They
+        // then have to elect a leader first.
         sleep(4 * SPREAD_TIME).await;
         self.check_honest(&replicas);
         self.cluster.start_all().await;

@@ -1,4 +1,4 @@
-//! A snapshot of a state that no log leads to.
+//! The attacker offers a forged snapshot, with a state that the log does not produce.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::check::Property;
 use crate::sim::clock::NodeClock;
 use crate::sim::intruder::{bundle_of, passed};
 
-/// Size of an entry that only fills the log, in bytes, and the time between two of them.
+/// The size in bytes of an entry that only fills the log. `FILLER_PAUSE` is the time between two such entries.
 const FILLER_BYTES: usize = 8 * 1024;
 const FILLER_PAUSE: Duration = Duration::from_millis(20);
 /// How long the victim is watched: longer than a snapshot takes to be sent and installed.
@@ -31,7 +31,7 @@ impl Thief {
             self.order_filler(&leader).await?;
             sleep(FILLER_PAUSE).await;
         }
-        // from here on it has to be quick: the others soon find out that its heads differ
+        // The remaining steps must be quick, because the other nodes soon detect that this node's heads differ.
         self.cluster.observations().ignore(STOLEN_NODE);
         self.cluster.mark_diverged(STOLEN_NODE);
         let forged = self.forge_state(&leader)?;
@@ -53,8 +53,8 @@ impl Thief {
         Some(())
     }
 
-    /// Puts a forged transaction into the stolen node's state. A thief would write the rows; borrowed certificates, which never
-    /// leave the node, have the same result.
+    /// Inserts a forged transaction into the compromised node's state. A real attacker would write the rows directly.
+    /// Applying it with borrowed certificates, which never leave the node, has the same result.
     fn forge_state(&self, leader: &Replica) -> Option<TransactionId> {
         let (state, forged) = (leader.state(), self.forged(&self.market.issue()));
         let head = state.head();
@@ -67,7 +67,7 @@ impl Thief {
         state.transaction(&forged.id()).ok()?.map(|_| forged.id())
     }
 
-    /// Orders an entry without effect.
+    /// Appends a log entry that has no effect.
     async fn order_filler(&self, leader: &Replica) -> Option<()> {
         let filler = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Attest(vec![0; FILLER_BYTES]) }.encode();
         let leader = leader.clone();

@@ -13,12 +13,12 @@ use crate::dice::lock;
 
 #[derive(Default)]
 pub(super) struct Mirror {
-    /// As text, as a database stores it. `None` before the opening balances are read.
+    /// The event cursor, as text, as a database would store it. `None` until the opening balances are read.
     cursor: Option<String>,
     totals: BTreeMap<Party, i128>,
     /// The references of the settled events since the opening balances.
     settled: BTreeSet<(Party, String)>,
-    /// What each reference was meant to add to each party's total.
+    /// The expected balance change for each party and reference.
     pub(super) requested: BTreeMap<(Party, String), i128>,
     /// The writes that began after the opening balances, and succeeded.
     acknowledged: Vec<(Party, String)>,
@@ -72,7 +72,7 @@ impl Session {
     pub(super) async fn reconcile(&self) -> Result<(), Error> {
         let result = Box::pin(self.catch_up()).await;
         if let Err(kind @ (ErrorKind::Pruned | ErrorKind::Restored)) = result.as_ref().map_err(Error::kind) {
-            // only a connection that still works shows that the stored cursor is refused
+            // The error proves that the stored cursor was refused only if the connection still works.
             self.ledger.cursor().await?;
             let mut mirror = lock(&self.firm.mirror);
             (mirror.cursor, mirror.settled, mirror.acknowledged) = Default::default();
@@ -122,7 +122,8 @@ impl Session {
         Ok(())
     }
 
-    /// Without one, reads the opening balances at the oldest, an earlier or the newest position.
+    /// Returns the stored cursor. If there is none, first reads the opening balances at the oldest, a recent or the
+    /// newest position.
     async fn stored_cursor(&self) -> Result<Cursor, Error> {
         if let Some(text) = &lock(&self.firm.mirror).cursor {
             return text.parse();

@@ -1,4 +1,4 @@
-//! The three tools that change the parties' holdings.
+//! Changes the parties' holdings through the settlement API, the wallet and a desk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ impl<'a> Writers<'a> {
         Ok(())
     }
 
-    /// Repeats a write. If the first call has succeeded, the second must find it.
+    /// Makes the same write twice. If the first call succeeded, the second must be reported as a repeat.
     async fn twice<F: Future<Output = Result<Settlement, Error>>>(&self, write: impl Fn() -> F) -> Result<()> {
         let (first, second) = (write().await, write().await);
         let is_consistent = match second.as_ref().map_err(Error::kind) {

@@ -1,4 +1,4 @@
-//! SDK accounts that pay and swap while their policies change. Nobody tells them of a change.
+//! SDK accounts that pay and swap while their signing policies change, without being notified of the changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,15 @@ use super::owner::Owner;
 use crate::dice::lock;
 
 const FUNDS: Quantity = Quantity::new(1_000_000_000);
-/// Short, so that an offer that a rotation has invalidated expires within a run.
+/// The validity period of an offer. It is short, so that an offer that a rotation has invalidated expires within a run.
 const OFFER_VALIDITY: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub(super) struct Trader {
     connection: Arc<PolicyConnection>,
     account: Account,
-    /// Payments and swaps use different assets, so that open offers cannot lock the funds for a payment.
+    /// The amount of each payment. Swaps use a different asset, so that open offers cannot lock the funds for a
+    /// payment.
     payment: Amount,
     delivery: Amount,
 }

@@ -26,13 +26,15 @@ use crate::history::policies::{Attempt, PolicyHistory, PolicyRead, SentTransacti
 use crate::recording::{RecordingNode, SubmissionJournal};
 use crate::workload::decoded;
 
-/// How long the client waits for a response, and the slightly shorter time that it gives the node.
+/// How long the client waits for a response. `NODE_TIMEOUT_MS` is the slightly shorter timeout that it sends to the
+/// node.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 const NODE_TIMEOUT_MS: u32 = 1_300;
 const SDK_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 const STREAM_DURATION: Duration = Duration::from_secs(8);
-/// Counted from a log time in the past, so every ledger accepts it, whatever the clocks show.
+/// The validity period of a transaction. It is counted from a past log time, so every ledger accepts it regardless of
+/// clock skew.
 const VALIDITY_MS: u64 = ledger::entry::KEEP_HISTORY_MS_MIN;
 const CREDENTIAL_VALIDITY_MS: u64 = 12 * 3_600_000;
 
@@ -44,7 +46,7 @@ pub(crate) struct PolicyEnvironment {
     pub(crate) dice: Dice,
     /// The origin of the times in the history.
     pub(crate) began: Instant,
-    /// P-256 signatures are randomised, so simulations cannot use them.
+    /// Whether to use P-256 keys too. Their signatures are randomised, so simulations cannot use them.
     pub(crate) has_p256: bool,
     /// Whether the ledger is private, or will become private.
     pub(crate) is_private: bool,
@@ -329,7 +331,8 @@ impl PolicyConnection {
         Some(())
     }
 
-    /// The same signer gets the same bytes for hours, so nodes find revoked credentials in their caches.
+    /// Builds a read credential for `signer`, or returns `None` on a public ledger. A signer's credential stays
+    /// identical for hours, so nodes find revoked credentials in their caches.
     fn credential(&self, signer: &PartyKeys) -> Option<ReadCredential> {
         let valid_until = self.context.valid_until.plus_millis(CREDENTIAL_VALIDITY_MS);
         let content = UnsignedPass::new(self.context.identity.cluster, self.incarnation?, signer.party, valid_until);

@@ -17,7 +17,7 @@ use crate::dice::{Dice, lock};
 pub(super) struct PartyKeys {
     pub(super) party: Party,
     pub(super) policy: Option<PolicyId>,
-    /// Never empty.
+    /// The public keys of the signing keys. Never empty.
     pub(super) keys: Vec<PublicKey>,
 }
 
@@ -60,7 +60,7 @@ impl KeyRing {
         public
     }
 
-    /// A random subset that just reaches the threshold.
+    /// Picks a random subset of the quorum's keys that just reaches its threshold.
     pub(super) fn choose(&self, quorum: &Quorum) -> Vec<PublicKey> {
         let mut keys = Vec::from_iter(quorum.keys.iter().copied());
         keys.sort_by_cached_key(|_| self.dice.number());
@@ -87,7 +87,7 @@ impl KeyRing {
         Authorization::Policy { id, signatures: self.sign_all(&signer.keys, &message) }
     }
 
-    /// `signers` must be in the order of the body's signers.
+    /// Signs `body` as a transaction. `signers` must be in the order of the body's signers.
     pub(super) fn transaction(&self, body: &Body, signers: &[&PartyKeys]) -> ReceivedTransaction {
         let authorizations = signers.iter().map(|signer| self.authorization(body, signer)).collect();
         ReceivedTransaction::encode_authorized(body.clone(), authorizations).0

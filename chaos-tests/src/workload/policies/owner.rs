@@ -121,7 +121,7 @@ impl Owner {
         self.connection.send(vec![self.connection.relay(&self.completion())]).await;
     }
 
-    /// Starts trying before the delay has elapsed.
+    /// Completes the pending recovery. The first attempts are made before the recovery delay has elapsed.
     pub(crate) async fn complete_recovery(&mut self) {
         let old = self.spenders();
         self.connection.watch(&old).await;
@@ -289,7 +289,8 @@ impl Owner {
             .with_readers([ring.new_key()])
     }
 
-    /// Sometimes keeps the admin keys, so that the signatures of a replayed change would still suffice.
+    /// Builds the next policy. It sometimes keeps the admin keys, so that the signatures of a replayed change would
+    /// still suffice.
     fn next_policy(&self) -> Policy {
         let mut next = self.new_policy();
         if self.state.is_some() && self.connection.dice.chance(500) {

@@ -12,7 +12,7 @@ use crate::dice::Dice;
 use crate::history::sdk::SdkRequest;
 
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(1_000);
-/// The upper end exceeds the timeout of a call.
+/// How long a process is paused. The upper end exceeds the timeout of a call.
 const PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(4);
 /// How long a fault waits for a write to interrupt.
 const WRITE_WAIT: Duration = Duration::from_secs(1);

@@ -43,7 +43,7 @@ pub(crate) trait DriverEnvironment: Send + Sync {
     fn trace(&self, _call: &SdkCall) {}
 }
 
-/// A driver. Dropping the value kills it.
+/// A handle to a running SDK driver. Dropping the handle kills the driver.
 pub(crate) trait RunningDriver: Send + Sync {
     fn call(&self, request: Value) -> BoxFuture<'static, Result<Response, NoResponse>>;
 
@@ -70,7 +70,7 @@ pub(super) struct ClientPool {
     seeds: BTreeMap<String, String>,
     processes: Mutex<BTreeMap<usize, Arc<ClientProcess>>>,
     next_process: AtomicU64,
-    /// Orders requests and responses, also within one instant of simulated time.
+    /// A logical clock that orders requests and responses, even within one instant of simulated time.
     counter: AtomicU64,
 }
 
@@ -160,7 +160,8 @@ impl ClientPool {
         }
     }
 
-    /// Half of the calls go to a process that the reference determines, so that the steps of a swap often share a process.
+    /// Chooses the process for a call. For half of the calls the reference determines the process, so that the steps of
+    /// a swap often share a process.
     fn choose(&self, request: &SdkRequest) -> Option<Arc<ClientProcess>> {
         let processes: Vec<_> = lock(&self.processes).values().cloned().collect();
         let sticky = Dice::new(crc32fast::hash(request.reference.as_bytes()).into());

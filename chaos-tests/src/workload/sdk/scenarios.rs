@@ -1,4 +1,4 @@
-//! The business of the applications. Scenarios only make calls: `check/sdk.rs` decides whether the results are true.
+//! The scenarios that the SDK applications run. Scenarios only make calls, and `check/sdk.rs` verifies the results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,13 +14,13 @@ use crate::dice::Dice;
 use crate::history::sdk::SdkMethod::{self, *};
 use crate::history::sdk::{SdkAmount, SdkRequest, SdkResult, SdkTransfer};
 
-/// Traders have plenty of cash and bonds, but gold is scarce.
+/// The workload's assets. Traders have plenty of cash and bonds, but gold is scarce.
 pub(super) const SYMBOLS: [&str; 3] = [CASH, BOND, GOLD];
 const CASH: &str = "CASH";
 const BOND: &str = "BOND";
 const GOLD: &str = "GOLD";
 const INITIAL_HOLDING: u64 = 1_000_000_000;
-/// Short, because an abandoned offer reserves funds until it expires.
+/// The validity period of an offer. It is short, because an abandoned offer reserves funds until it expires.
 const OFFER_VALIDITY_MS: u64 = 3_000;
 
 pub(super) struct Scenarios {
@@ -29,7 +29,7 @@ pub(super) struct Scenarios {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) issuer: String,
     pub(super) traders: [String; 2],
-    /// Receives payments, and never spends.
+    /// A party that receives payments and never spends.
     pub(super) merchant: String,
     pub(super) references: AtomicU64,
 }
@@ -76,7 +76,7 @@ impl Scenarios {
         Some(events.into_iter().flat_map(|event| event.settlement.references).map(|it| it.reference).collect())
     }
 
-    /// Makes a last payment and reads events until it arrives, so that a stream cannot pass by falling silent.
+    /// Makes a final payment and reads events until it arrives, so that a stalled stream fails the check.
     pub(super) async fn read_to_end(&self, party: &str, mut cursor: Option<String>) {
         loop {
             let last = self.payment(party, &self.merchant, CASH, 1);
@@ -184,7 +184,8 @@ impl Scenarios {
         self.write(request).await
     }
 
-    /// Resolves a write. Sometimes the write is also made concurrently, repeated afterwards, or looked up.
+    /// Retries a write until its result is definite. Sometimes the write is also made concurrently, repeated
+    /// afterwards, or looked up.
     async fn write(&self, request: SdkRequest) -> SdkResult {
         let resolve = || self.pool.resolve(&request);
         let result = if self.dice.chance(200) { join(resolve(), resolve()).await.0 } else { resolve().await };
@@ -216,7 +217,7 @@ impl Scenarios {
         SdkTransfer { payer: payer.to_owned(), receiver: receiver.to_owned(), amount }
     }
 
-    /// There are few quantities, so that different references often have the same content.
+    /// Draws one of only a few quantities, so that different references often have the same content.
     fn quantity(&self) -> u64 {
         25 * self.dice.between(1..=5)
     }

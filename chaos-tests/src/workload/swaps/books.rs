@@ -1,5 +1,5 @@
-//! The naive model of swaps: an honest party's balances move by the terms that it has agreed to, once each, and by nothing else.
-//! What it was told of a swap is true.
+//! The reference model of swaps. An honest party's balances change only by the terms that it has agreed to, once each,
+//! and every result that the SDK reports is true.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ pub(super) struct SwapBooks {
     agreed: BTreeSet<TermsId>,
     references: BTreeSet<(TermsId, Party, SettlementReference)>,
     settled: Vec<(TermsId, TransactionId)>,
-    /// With the error. The transaction is known if there can be only one; otherwise the terms were asked for only once.
+    /// The swaps that were reported as failed, with their errors. The transaction id is present if only one transaction
+    /// could settle the swap. Otherwise the terms were requested only once.
     failed: Vec<(TermsId, Option<TransactionId>, String)>,
 }
 
@@ -81,7 +82,7 @@ impl SwapBooks {
         }
     }
 
-    /// What a transaction does to an honest party that the party has not agreed to.
+    /// Describes an effect of the transaction on an honest party that the party has not agreed to, if there is one.
     fn departure(&self, body: &Body, movements: &Movements) -> Option<String> {
         let settled: Vec<TermsId> = movements.terms.iter().map(|entry| entry.terms.id()).collect();
         if let Some(terms) = settled.iter().find(|terms| !self.agreed.contains(terms)) {

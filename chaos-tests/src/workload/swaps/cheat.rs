@@ -1,4 +1,5 @@
-//! A counterparty that signs something else than it was offered. Each of its transactions is one that the ledger would commit.
+//! A dishonest counterparty that signs a transaction which differs from the offer. The ledger would commit each of
+//! these transactions.
 
 use client::{Context, Key, Prepared, SwapAcceptance, SwapOffer, SwapShare};
 use ledger::identifier::canonical_bytes;
@@ -10,7 +11,7 @@ use crate::dice::Dice;
 #[derive(Debug)]
 pub(super) struct Cheat {
     key: Key,
-    /// It pays under these, and so needs no positions.
+    /// The grants under which this party pays, so that it needs no positions.
     grants: Vec<LiveOutput>,
 }
 
@@ -24,7 +25,7 @@ impl Cheat {
         self.key.party()
     }
 
-    /// Its answer to an offer, which is sometimes honest; `None` if it gives none.
+    /// Responds to an offer, usually with a tampered acceptance. Returns `None` if it ignores the offer.
     pub(super) fn answer(&self, context: &Context, offer: &SwapOffer, dice: &Dice) -> Option<SwapAcceptance> {
         let share = SwapShare::new(self.party(), &self.grants, Vec::new());
         let mut body = offer.complete(context, offer.terms(), &share).ok()?.body().clone();

@@ -1,8 +1,9 @@
-//! Two independent checks judge the same histories of registers: the one that follows the order that the nodes report, and
-//! the search for any order. Both have to accept a correct history and to reject a falsified one.
+//! Compares two independent checks on the same register histories: the total order check, which follows the log, and
+//! the linearizability search. Both must accept a correct history and reject a falsified history.
 //!
-//! The search knows less: it sees only one register's answers, not their places in the order. If calls overlap, it may find
-//! another order that explains a falsified history. But it must never reject a history that the order explains.
+//! The search has less information, because it sees only one register's responses and not their log positions. If calls
+//! overlap, it may find another ordering that explains a falsified history. It must never reject a history that the log
+//! explains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +26,7 @@ enum Corruption {
     StaleRead,
     /// A read returns a value that is written only later.
     ReadOfTheFuture,
-    /// A write is answered before the write is invoked whose position it replaces.
+    /// A write completes before the invocation of the earlier write whose position it replaces.
     AnsweredTooEarly,
 }
 
@@ -66,7 +67,7 @@ fn differ(one: &Operation, other: &Operation) -> bool {
     }
 }
 
-/// Falsifies the history of one register at a random place. Returns false if there is no suitable place.
+/// Falsifies a random operation in the history of one register. Returns false if there is no suitable operation.
 fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &Dice) -> bool {
     let places: Vec<usize> = (0..operations.len()).collect();
     let of = |wanted: &dyn Fn(usize) -> bool| {
@@ -107,7 +108,8 @@ fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &Dice) -> bool 
     true
 }
 
-/// The same history with overlapping calls: each is invoked earlier and answered later, and some answers are lost.
+/// Returns the history with overlapping calls. Each call is invoked earlier and completes later, and some responses are
+/// lost.
 fn stretched(operations: &[Operation], dice: &Dice) -> Vec<Operation> {
     let mut stretched = operations.to_vec();
     for operation in &mut stretched {
@@ -124,14 +126,14 @@ fn stretched(operations: &[Operation], dice: &Dice) -> Vec<Operation> {
     stretched
 }
 
-/// Whether the reported order explains what the clients of one register saw. The order also contains other transactions,
-/// which this history lacks; that does not count.
+/// Whether the log explains the responses of one register's clients. Violations caused by other transactions, which are
+/// in the log but not in this history, are ignored.
 fn order_explains(scene: &RecordedRun, operations: &[Operation]) -> bool {
     let findings = order::check(&scene.batches, operations, &Limits::V1);
     findings.violations().iter().all(|violation| violation.property == Property::Authority)
 }
 
-/// Whether any order explains it.
+/// Whether the linearizability search finds an ordering that explains the register's history.
 fn some_order_explains(operations: &[Operation], register: Party) -> bool {
     let findings = registers::check(operations, &BTreeSet::from([register]));
     findings.checked(Property::Registers) > 0 && findings.violations().is_empty()

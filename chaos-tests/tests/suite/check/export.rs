@@ -136,7 +136,7 @@ impl Edn {
     }
 }
 
-/// A scene in which some submissions have no answer.
+/// Returns a recorded run in which some submissions have no response.
 async fn scene_with_unknown() -> (RecordedRun, Vec<Operation>) {
     let scene = RecordedRun::contended(3, 200).await;
     let mut operations = scene.journal.operations().to_vec();
@@ -212,7 +212,7 @@ fn explain(events: &[Edn]) -> Result<(), String> {
     Ok(())
 }
 
-/// A scene plays one call after another, so the order of its lines has to explain them.
+/// A recorded run makes its calls sequentially, so the exported lines must replay correctly in file order.
 #[tokio::test]
 async fn the_exported_register_values_replay_in_order() {
     let scene = RecordedRun::play(5, 150).await;

@@ -1,4 +1,4 @@
-//! Compares the search with an attempt of all possible orders, and with the check that knows the order.
+//! Compares the linearizability search with a brute-force search, and with a check that knows the true ordering.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ fn value(number: u64) -> OutputId {
     OutputId::from_bytes(bytes)
 }
 
-/// A random history of a register. Each call takes effect at one moment between its invocation and its answer, and the answer
-/// is correct for that moment. The calls are returned in the order of these moments.
+/// Generates a linearizable register history. Each call takes effect at one instant between its invocation and its
+/// response, and the response is correct for that instant. The calls are sorted by these instants.
 fn history(seed: u64, calls: u64, clients: u64) -> Vec<Interval<RegisterCall>> {
     let dice = Dice::new(seed);
     let mut free = vec![0; usize::try_from(clients).unwrap()];
@@ -94,7 +94,7 @@ fn any_order_explains(history: &[Interval<RegisterCall>], order: &mut Vec<usize>
     false
 }
 
-/// Falsifies one answer.
+/// Falsifies one response.
 fn corrupt(history: &mut [Interval<RegisterCall>], dice: &Dice) {
     let position = usize::try_from(dice.between(0..=u64::try_from(history.len() - 1).unwrap())).unwrap();
     match &mut history[position].call {

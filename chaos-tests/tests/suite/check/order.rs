@@ -62,7 +62,7 @@ async fn a_changed_acknowledgement_is_found() {
 #[tokio::test]
 async fn an_answer_that_contradicts_real_time_is_found() {
     let (scene, mut operations) = scene().await;
-    // the last submission claims an answer from before the first one was invoked
+    // Make the last submission's response precede the invocation of the first submission.
     let last =
         operations.iter_mut().rev().find(|operation| matches!(operation.call, ClientCall::Submission { .. })).unwrap();
     last.answered = Some(std::time::Duration::from_micros(1));
@@ -93,7 +93,7 @@ async fn a_stale_read_is_a_violation_only_if_its_level_forbids_it() {
         });
         properties(&order::check(&scene.batches, &operations, &Limits::V1))
     };
-    // all later operations were answered before this one was invoked
+    // All later operations completed before this read was invoked.
     assert!(late(Level::Linearizable).iter().all(|property| *property == Property::RealTime));
     assert!(!late(Level::Linearizable).is_empty());
     assert_eq!(late(Level::Local), []);

@@ -15,7 +15,7 @@ use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Party, Transaction};
 
-/// A run: the order, and what its clients recorded.
+/// The log of a test run, and the history that its clients recorded.
 pub(crate) struct RecordedRun {
     pub(crate) batches: Vec<OrderedBatch>,
     pub(crate) journal: Journal,
@@ -56,7 +56,8 @@ impl RecordedRun {
         Self::play_with(seed, submissions, Scene::Contended).await
     }
 
-    /// Like [`Self::play`], with one round a second, beside another client whose transactions the batches omit.
+    /// Like [`Self::play`], with one round per second and a second client whose transactions are omitted from the
+    /// batches.
     pub(crate) async fn shared(seed: u64, submissions: u64) -> Self {
         Self::play_with(seed, submissions, Scene::Shared).await
     }
@@ -108,7 +109,8 @@ impl RecordedRun {
             }
             next = market.draw();
             if scene == Scene::Contended && round % 10 == 9 {
-                // one more write than there are registers, all created before the first is answered: two spend the same position
+                // Create one more write than there are registers before any of them completes, so that two spend the
+                // same position.
                 (0..=market.registers().len()).for_each(|_| next.extend(market.draw_of(&[TradeKind::Register])));
             }
         }

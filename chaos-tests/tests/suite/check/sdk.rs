@@ -7,7 +7,8 @@ use chaos_tests::history::sdk::*;
 use conformance::Failure;
 use ledger::EventKind;
 
-/// Calls that follow each other. The event with index `n` is in batch `n + 1`, at that many seconds of log time.
+/// A sequential history of SDK calls with its log. The event with index `n` is in batch `n + 1`, at `n + 1` seconds of
+/// log time.
 #[derive(Default)]
 struct History {
     log: SettlementLog,
@@ -23,14 +24,14 @@ impl History {
         history
     }
 
-    /// Alice then proposes the trade T, which expires after 10 s.
+    /// Extends [`Self::paid`] with Alice's proposal of the trade T, which expires after 10 s.
     fn proposed() -> Self {
         let mut history = Self::paid();
         history.commit(trade(Propose, "alice"), EventKind::Proposed);
         history
     }
 
-    /// Bob then accepts it.
+    /// Extends [`Self::proposed`] with Bob's acceptance of the trade.
     fn accepted() -> Self {
         let mut history = Self::proposed();
         history.commit(trade(Accept, "bob"), EventKind::Settled);

@@ -112,7 +112,7 @@ fn key() -> SigningKey {
 }
 
 impl ProvedLedger {
-    /// The prover has not run yet.
+    /// Creates a ledger with a registered prover that has not run yet.
     async fn new(seed: u64) -> Self {
         let scenario = Scenario::begin(seed, |_| {}).await;
         let ledger = Self { scenario, delays: Arc::default(), prover: None, directory: tempfile::tempdir().unwrap() };
@@ -120,7 +120,7 @@ impl ProvedLedger {
         ledger
     }
 
-    /// The prover is running, and pruning follows its attestations.
+    /// Creates a ledger whose prover is running and whose pruning follows the attestations.
     async fn pruning(seed: u64) -> Result<Self, String> {
         let mut ledger = Self::new(seed).await;
         ledger.start().await;
@@ -184,7 +184,8 @@ impl ProvedLedger {
         self.delays.attestations.lock().unwrap().as_ref().unwrap().last().unwrap().to_vec()
     }
 
-    /// Crashes the prover while an attestation of more than one period is in flight, after it has judged another period.
+    /// Crashes the prover while an attestation of more than one retention period is in flight, after it has checked
+    /// another period.
     async fn crash_ahead_of_attestation(&mut self) -> Vec<u8> {
         self.delay_attestations(true);
         self.add_batches(PERIOD + 5).await;
@@ -206,7 +207,8 @@ impl ProvedLedger {
         )
     }
 
-    /// Makes the next checkpoints fail, by occupying the names of their temporary files. Returns the obstacles.
+    /// Makes the next checkpoint writes fail, by creating directories with the names of their temporary files. Returns
+    /// those directories.
     fn break_disk(&self) -> Vec<PathBuf> {
         let path = |batch: u64| self.directory.path().join(format!("replay-{batch:020}.copy.partial"));
         let obstacles: Vec<_> = (1..=self.state().head().batch + 4 * PERIOD).map(path).collect();
@@ -268,7 +270,8 @@ async fn a_prover_continues_without_a_restart_once_its_disk_recovers(seed: u64) 
     ledger.catches_up().await
 }
 
-/// A key writes no checkpoint before its first attestation, because a restart would skip the batches before that checkpoint.
+/// A prover with a new key writes no checkpoint before its first attestation, because a restart would skip the batches
+/// before that checkpoint.
 async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdict {
     let mut ledger = ProvedLedger::new(seed).await;
     ledger.delay_attestations(true);

@@ -65,7 +65,8 @@ impl Scenario {
         (group, replica)
     }
 
-    /// A cluster, and node 4 restored from its backup. Depending on the seed, the backup or both have no incarnation.
+    /// Creates a cluster and a node 4 that is restored from its backup. Depending on the seed, the backup, or both the
+    /// backup and the cluster, have no incarnation.
     async fn with_restored_node(seed: u64) -> Self {
         let protocol = if seed == 3 { Protocol::NEWEST } else { Protocol::NOTES };
         let scenario = Self::begin(seed, |options| options.protocol = protocol).await;
@@ -98,7 +99,7 @@ async fn a_restored_node_is_not_added(seed: u64) -> Verdict {
     require(scenario.replica(leader).sequencer().status().members.learners.keys().eq(&[5]), "other learners")
 }
 
-/// As if the node had been added before it was started.
+/// Adds the restored node directly at the sequencer, as if it had been added before it was started.
 async fn a_restored_learner_stops_no_voter(seed: u64) -> Verdict {
     let scenario = Scenario::with_restored_node(seed).await;
     let ([leader, ..], address) = (scenario.roles, scenario.cluster.address(4));

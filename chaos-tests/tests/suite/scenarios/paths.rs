@@ -33,13 +33,14 @@ scenarios! {
     slow_validators_never_make_every_node_unready;
 }
 
-/// The time within which a fault is reported, and the time within which the report ends after the fault.
+/// The time within which a node must report a fault. `RECOVERY_TIMEOUT` is the time within which the report must clear
+/// afterwards.
 const DETECTION: Duration = Duration::from_secs(10);
 const RECOVERY: Duration = Duration::from_secs(3);
 const NOT_READY: [&str; 2] = ["leader_unreachable", "no_validator"];
 
 impl Scenario {
-    /// Bundles need two certificates, and one of two validators is running.
+    /// Creates a cluster in which bundles need two certificates, and only one of two validators is running.
     async fn with_two_certificates(seed: u64, appointment: Option<Appointment>) -> Self {
         let scenario =
             Self::begin(seed, |it| (it.validators, it.certificates, it.appointment) = (2, 2, appointment)).await;
@@ -48,7 +49,8 @@ impl Scenario {
         scenario
     }
 
-    /// Only the one validator can certify, because the keys of the nodes are removed from the validator set.
+    /// Creates a cluster in which only its single validator can certify, because the nodes' keys are removed from the
+    /// validator set.
     async fn without_node_certificates(seed: u64) -> Self {
         let scenario = Self::begin(seed, |options| options.validators = 1).await;
         let change =
@@ -93,7 +95,8 @@ impl Scenario {
         fresh.map(|()| self.replica(id).state().head().size).map_err(|problem| problem.kind)
     }
 
-    /// Concurrent writes and a read succeed at their first attempt, and each write is sequenced once.
+    /// Checks that concurrent writes and a read at node `id` succeed at the first attempt, and that each write is
+    /// sequenced once.
     async fn settles_at(&self, id: NodeId) -> Verdict {
         let before = self.read_at(self.roles[0]).await.unwrap();
         let (writes, read) = join(join_all((0..4).map(|_| self.write_at(id))), self.read_at(id)).await;
@@ -111,8 +114,8 @@ impl Scenario {
         self.cluster.api(id).unwrap().1.health() == Health::Ready
     }
 
-    /// The affected nodes report exactly this condition in time and keep reporting it. Any other node reports nothing. A node
-    /// that should stay ready is ready throughout.
+    /// Checks that the affected nodes promptly and steadily report exactly `condition`, that other nodes report
+    /// nothing, and that no node fails its readiness probe needlessly.
     async fn reports(&self, affected: &[NodeId], condition: &str) -> Verdict {
         let (nodes, has_flapped) = (self.cluster.nodes(), Cell::new(false));
         let stays_ready = |id: &NodeId| !affected.contains(id) || !NOT_READY.contains(&condition);

@@ -1,4 +1,4 @@
-//! Every guard of signing policies, including a restart and clock leaps.
+//! Tests every safeguard of signing policies, including across a restart and clock jumps.
 
 use chaos_tests::sim::cluster::{ProverBehaviour, ProverKey};
 use chaos_tests::sim::policies::run_script;

@@ -1,4 +1,4 @@
-//! The rules about progress, each under a lasting fault and with the default timers. All times are virtual.
+//! Tests the cluster's liveness rules, each under a sustained fault and with the default timers. All times are virtual.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Scenario {
         self.parts.network.impair(Impairments { rules: vec![rule], ..Impairments::default() }, addresses.into());
     }
 
-    /// Leaves the connections of the heartbeats as they are.
+    /// Limits the bandwidth of replication and bulk traffic between all nodes. Heartbeat connections are not affected.
     fn limit_bandwidth(&self, bytes_per_second: u32) {
         let slow = FlowProperties { bytes_per_second: Some(bytes_per_second), ..FlowProperties::default() };
         self.impair(FlowRule {

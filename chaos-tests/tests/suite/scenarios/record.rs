@@ -30,7 +30,7 @@ scenarios! {
 
 /// The number of batches in a retention period.
 const PERIOD: u64 = KEEP_HISTORY_MS_MIN / 1_000;
-/// The two provers, of which one is required.
+/// The index of the first of the two provers. The ledger requires a proof from one of them.
 const OLD: usize = 0;
 const NEW: usize = 1;
 
@@ -102,7 +102,8 @@ impl RecordedLedger {
         self.add_batches(1).await.map(|()| skipped)
     }
 
-    /// Activates protocol 12. Until then, the hole violates invariant 13.
+    /// Checks that the unreported gap violates invariant 13, activates protocol 12, and checks that the gap is then
+    /// reported.
     async fn upgrade(&mut self, hole: u64) -> Verdict {
         detects(self.model.check_proofs(), &format!("batch {hole} counts as attested"))?;
         self.configure(ConfigurationChange::RaiseProtocol(Protocol::COVERAGE)).await;
@@ -161,7 +162,7 @@ async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
     script(seed, Protocol::POLICIES, async |ledger| {
         let hole = ledger.skip_a_batch().await?;
         ledger.upgrade(hole).await?;
-        // its key is removed, so it only serves an earlier checkpoint
+        // The old prover's key is removed, so it only serves an earlier checkpoint.
         ledger.provers.start(OLD).await;
         ledger.resumes().await
     })
@@ -235,7 +236,7 @@ async fn the_model_detects_pruning_that_ignores_the_archive(seed: u64) -> Verdic
 async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
     script(seed, Protocol::NEWEST, async |ledger| {
         ledger.wait_for_archive().await?;
-        // the ledger ignores the first confirmation, which admits its gap
+        // The ledger ignores the first confirmation, because that one does not start at batch 1.
         for first_batch in [2, 1] {
             ledger.model.check_retention().await?;
             let (incarnation, last_batch) = (ledger.state().coverage().incarnation.into(), ledger.state().head().batch);
@@ -278,7 +279,7 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
 }
 
 async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdict {
-    /// The number of batches with which a prover's run is full.
+    /// The number of batches after which a prover attests without waiting for its interval.
     const RUN: u64 = 256;
     script(seed, Protocol::NEWEST, async |ledger| {
         ledger.provers.setup(OLD, |setup| setup.options.interval = SECOND * 3_600);

@@ -96,7 +96,7 @@ async fn a_needed_voter_hands_over_and_keeps_voting(seed: u64) -> Verdict {
     scenario.never("the node stops voting", || scenario.cluster.life(corrupt) > 1).await?;
     require(scenario.cluster.leaders() == [healthy], "the corrupt node still leads")?;
     scenario.commit_marker(corrupt).await?;
-    // compacting its log must not stop it either
+    // Log compaction must not stop the corrupt node either.
     scenario.purge_logs().await;
     scenario.cluster.start(away).await;
     scenario.converges(&scenario.roles).await
@@ -185,7 +185,8 @@ fn a_repair_survives_a_crash_at_every_step() {
     assert_interrupted_repairs_finish(7);
 }
 
-/// Interrupts a repair after more and more polls of its tasks, and then writes to its disk, until it finishes undisturbed.
+/// Interrupts a repair after an increasing number of task polls, and then of disk writes, until the repair finishes
+/// before the interruption.
 fn assert_interrupted_repairs_finish(stride: usize) {
     for fails_disk in [false, true] {
         let interrupts = |step: &u64| {
@@ -197,7 +198,7 @@ fn assert_interrupted_repairs_finish(stride: usize) {
     }
 }
 
-/// Returns whether the repair was still running at that step.
+/// Interrupts a repair at `step`. Returns whether the repair was still running then.
 async fn interrupt_repair(seed: u64, step: u64, fails_disk: bool) -> Result<bool, String> {
     let scenario = with_conflicting_tail(seed).await?;
     let (cluster, [id, ..]) = (&scenario.cluster, scenario.roles);
@@ -273,7 +274,7 @@ async fn under_governors_one_source_needs_the_operator(seed: u64) -> Verdict {
 }
 
 async fn a_single_node_repairs_itself_when_it_restarts(seed: u64) -> Verdict {
-    // from its complete log, and from its snapshot
+    // The node rebuilds its tables from its complete log in the first case, and from its snapshot in the second.
     for is_purged in [false, true] {
         let scenario = match is_purged {
             true => Scenario::purged(seed, |options| options.nodes = 1).await,

@@ -48,7 +48,7 @@ fn policy(number: u8) -> Policy {
     Policy::single(key(number).party().into()).with_recovery(Quorum::new(1, [key(RECOVERY_KEY).party().into()]), DELAY)
 }
 
-/// Someone who holds one generation of a party's keys.
+/// The holder of one generation of a party's keys.
 #[derive(Debug, Clone, Copy)]
 struct KeyHolder {
     cluster: ClusterId,
@@ -84,7 +84,7 @@ impl KeyHolder {
     }
 }
 
-/// A node as clients and operators reach it.
+/// A node's client and administration API, with its task group.
 struct ApiNode(TaskGroup, Api);
 
 impl ApiNode {

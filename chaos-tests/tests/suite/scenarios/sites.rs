@@ -28,7 +28,7 @@ scenarios! {
 }
 
 impl Scenario {
-    /// Node 1 is the preferred leader, and leads when this returns.
+    /// Starts a cluster across three sites, and waits until node 1, the preferred leader, leads.
     async fn across_sites(seed: u64, rtt_max_ms: u64, rtt: &str, bandwidth: Option<&str>) -> Self {
         Self::over(seed, rtt_max_ms, Topology::parse(rtt, bandwidth).unwrap()).await
     }
@@ -43,7 +43,7 @@ impl Scenario {
         assert!(within(SECOND * 30, || scenario.cluster.leaders() == [1]).await);
         let addresses = [1, 2, 3].map(|id| scenario.cluster.address(id));
         scenario.parts.network.place_at_sites(topology, addresses.to_vec());
-        // until the measurements of the local network are forgotten
+        // Wait until the nodes have discarded their round-trip measurements of the local network.
         sleep(SECOND * 12).await;
         scenario
     }
@@ -170,7 +170,7 @@ async fn leadership_returns_to_a_preferred_node_once_it_is_stable(seed: u64) -> 
 
 async fn a_preferred_node_with_corrupt_data_does_not_lead(seed: u64) -> Verdict {
     let scenario = Scenario::across_sites(seed, 100, "70", None).await;
-    // without a spare voter it cannot repair itself
+    // Without a spare voter, node 1 cannot repair itself.
     scenario.cluster.crash(3);
     scenario.corrupt(1, chaos_tests::sim::disk::Corruption::Metadata);
     scenario.eventually("it keeps leading", || scenario.cluster.leaders() == [2]).await?;

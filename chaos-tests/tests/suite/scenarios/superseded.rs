@@ -1,6 +1,6 @@
 //! A prover refutes a valid batch, and a new key takes over while provers and nodes crash.
 //!
-//! The model: an audit passes exactly if the new key has proved the batch and the old key has been removed.
+//! An audit must pass if and only if the new key has proved the batch and the old key has been removed.
 
 use std::path::Path;
 use std::sync::Arc;

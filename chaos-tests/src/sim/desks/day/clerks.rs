@@ -1,4 +1,4 @@
-//! The firms' people and systems: they call the desks, and tell the model.
+//! Simulated desk users, which call the desks and report each request and response to the model.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -68,14 +68,14 @@ impl Caller for NamedCaller {
     fn record_end(&self, _index: usize, _instruction: &Instruction, _result: Result<TransactionId, &EngineError>) {}
 }
 
-/// The clerks of all firms. Clones share the model.
+/// The simulated desk users of all firms. Clones share the model.
 #[derive(Debug, Clone)]
 pub(super) struct Clerks {
     pub(super) world: Simulation,
     pub(super) dice: Dice,
-    /// That of the house, and Bob's.
+    /// The desk of the in-house traders, followed by Bob's desk.
     pub(super) desks: [DeskHost; 2],
-    /// Where the bank uses the SDK.
+    /// The machine on which the bank uses the SDK directly.
     pub(super) wallet: DeskHost,
     /// Whether a transaction may have the trades of more than two parties.
     pub(super) may_net_all: bool,
@@ -83,7 +83,7 @@ pub(super) struct Clerks {
 }
 
 impl Clerks {
-    /// The model, with all that the ledger has done.
+    /// Locks the model and updates it with the ledger's new batches.
     pub(super) fn model(&self) -> MutexGuard<'_, DayModel> {
         let mut model = lock(&self.model);
         model.read_ledger();
@@ -98,12 +98,12 @@ impl Clerks {
         AUTHORS[usize::from(self.dice.chance(300))]
     }
 
-    /// Gives an instruction its number, and sends nothing yet.
+    /// Adds an instruction to the model without sending it, and returns its number.
     pub(super) fn draft(&self, written: Written) -> usize {
         self.model().add(written, self.desk_of(written.party).clone())
     }
 
-    /// Sends a new instruction until it is kept.
+    /// Sends a new instruction repeatedly until its desk has queued it.
     pub(super) async fn keep(&self, number: usize) {
         let written = self.model().dossiers[number].first;
         while self.send(number, DayStep::Keep { written, hold: false }, self.author()).await != Some(true) {
@@ -111,7 +111,8 @@ impl Clerks {
         }
     }
 
-    /// Sends a step. Returns whether it was confirmed, or `None` without a clear answer.
+    /// Sends a step of an instruction to its desk. Returns whether the desk accepted the step, or `None` if the outcome
+    /// is unknown.
     pub(super) async fn send(&self, number: usize, step: DayStep, token: &'static str) -> Option<bool> {
         let (desk, name) = self.desk_and_name(number);
         desk.has_started().then_some(())?;
@@ -135,7 +136,8 @@ impl Clerks {
         Some(answer.is_ok())
     }
 
-    /// Asks for an instruction. Returns `None` without an answer.
+    /// Fetches an instruction from its desk and checks it against the model. Returns `None` if there is no usable
+    /// response.
     pub(super) async fn look(&self, number: usize) -> Option<()> {
         let ((desk, name), start) = (self.desk_and_name(number), self.model().call_start(number));
         match desk.ask(|engine| async move { engine.day().get(&Sight::ALL, &name).await }).await? {
@@ -150,7 +152,7 @@ impl Clerks {
         Some(())
     }
 
-    /// Sends something else under the reference of an instruction that is kept.
+    /// Sends a different instruction under the reference of a queued instruction, and checks that the desk refuses it.
     pub(super) async fn reuse_reference(&self, number: usize) -> Option<()> {
         let first = Some(&self.model().dossiers[number]).filter(|it| !it.possible.contains(&None))?.first;
         let request = Written { deliver: first.deliver.plus(7_777), ..first }.request(number, false);
@@ -161,7 +163,8 @@ impl Clerks {
         Some(())
     }
 
-    /// Has the bank issue at least this amount to a party. Without a reference, that is no event of any journal.
+    /// Issues at least `amount` from the bank to `trader`. Some issuances have no reference, and so appear in no desk's
+    /// journal.
     pub(super) async fn fund(&self, trader: Trader, amount: Amount) {
         let has_reference = self.dice.chance(500);
         loop {
@@ -190,7 +193,8 @@ impl Clerks {
     }
 }
 
-/// An impatient caller sends a new instruction twice at once, and reads the better answer.
+/// Executes a step on the engine. With `sends_twice`, submits a new instruction twice concurrently and returns the more
+/// successful result.
 async fn carry_out(
     engine: Arc<Engine>,
     token: &'static str,

@@ -1,4 +1,5 @@
-//! The end of a day, after the last fault: whatever can settle has to, first with the funds that there are, then with enough.
+//! Closes a settlement day after the last fault. Every instruction that can settle must do so, first with the existing
+//! funds and then with sufficient funds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use super::written::{Amount, CalendarDay, DayStep, UNHELD, Written};
 use crate::check::Property;
 use crate::sim::desks::orders::Trader;
 
-/// The time between two looks at the open instructions.
+/// The interval at which open instructions are polled.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// Looks after which nothing may be left that could settle.
+/// The number of polls after which every instruction that can settle must have settled.
 const LOOKS_MAX: usize = 30;
 
 impl Clerks {
@@ -38,7 +39,8 @@ impl Clerks {
         }
     }
 
-    /// Approves an instruction, and mostly releases it. The answers leave the model with one version of it.
+    /// Approves an instruction, and usually releases it. The responses narrow the model down to one version of the
+    /// instruction.
     async fn let_go(&self, number: usize) {
         while self.look(number).await.is_none() {
             sleep(RETRY_PAUSE).await;
@@ -73,7 +75,7 @@ impl DayModel {
         open.filter_map(|(number, dossier)| Some((number, dossier, dossier.versions().next()?.written)))
     }
 
-    /// An instruction that waits without a reason.
+    /// Describes an open instruction that has no valid reason to wait, if there is one.
     fn stuck(&self) -> Option<String> {
         let (number, dossier, written) =
             self.open().find(|(_, dossier, written)| !self.has_reason(dossier, written))?;
@@ -99,14 +101,16 @@ impl DayModel {
         }
     }
 
-    /// Whether it is a purchase for which a sale is left. A seller at another desk does not know that a buyer has taken its offer.
+    /// Whether `purchase` matches a sale that no other buyer has taken. A seller at another desk does not know that a
+    /// buyer has taken its offer.
     fn has_free_match(&self, purchase: &Written) -> bool {
         let is_unmatched = |dossier: &Dossier| dossier.shown == Some(KeptState::Unmatched);
         let is_taken = |sale: usize| self.open().any(|(_, other, _)| other.shown_partner == Some(sale));
         self.open().any(|(number, dossier, sale)| is_unmatched(dossier) && purchase.buys(&sale) && !is_taken(number))
     }
 
-    /// Whether others may wait in this account: behind an instruction that it cannot fund beside the earmarks of two-legged ones.
+    /// Whether instructions may legitimately wait on this account, because its free balance cannot cover the largest
+    /// waiting instruction plus the funds reserved for two-legged instructions.
     fn is_short(&self, (payer, Amount { symbol, .. }): (Trader, Amount)) -> bool {
         let lacking = self.open().filter(|(_, dossier, _)| dossier.shown == Some(KeptState::LackingFunds));
         let (mut earmarked, mut largest) = (0, 0);
@@ -125,7 +129,7 @@ impl DayModel {
     }
 }
 
-/// The most that an instruction's own desk has to fund.
+/// Returns the maximum amounts that an instruction's own desk has to fund, by payer.
 fn funded(written: &Written) -> impl Iterator<Item = (Trader, Amount)> + use<> {
     written.deliveries().take(if written.action == KeptAction::Issue {
         0

@@ -1,6 +1,8 @@
-//! Scenes for the rule that every acknowledged hold has its own marker, and that a release lifts only the markers that its desk saw.
+//! Scenarios that check that every acknowledged hold has its own marker, and that a release lifts only the markers that
+//! its desk has seen.
 //!
-//! They add cluster outages, repeated requests and pruning to those of [`stops`](super::stops), and use the same model.
+//! These scenarios extend [`stops`](super::stops) with cluster outages, repeated requests and pruning, and use the same
+//! model.
 
 use std::time::Duration;
 
@@ -15,9 +17,10 @@ use super::twins::{Route, Twins, token};
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::Trader;
 
-/// References outlast history by enough for a scene to use the difference.
+/// The reference retention period. It is long enough for a scenario to act after history is pruned but before
+/// references are.
 const KEEP_REFERENCES_MS: u64 = 4 * KEEP_HISTORY_MS_MIN;
-/// The routes of a hold. `None` is a hold request.
+/// The routes by which a hold can reach a desk. `None` stands for an explicit hold request.
 const HOLD_ROUTES: [Option<Route>; 4] =
     [Some(Route::Queued), Some(Route::QueuedFile), Some(Route::ImmediateFile), None];
 
@@ -53,7 +56,8 @@ impl Twins {
         self.release_and_expect_settled(self.one_of(&[0, 1]), payment).await;
     }
 
-    /// The first desk offers a sale and stops. The second desk gets it on hold, and then again without the hold.
+    /// The first desk offers a sale and crashes. The second desk receives the same sale on hold, and then again without
+    /// the hold.
     pub(super) async fn hold_offered_sale(&self, payment: &KeptRequest) {
         let mut assets = [payment.clone(), self.new_payment().await];
         // the symbol that sorts last is the cash
@@ -90,7 +94,8 @@ impl Twins {
         self.restart(0, |_crash| {}).await;
     }
 
-    /// The ledger prunes the first markers of a payment, and the second desk starts without a journal. Either desk then stops it.
+    /// The ledger prunes the first markers of a payment, and the second desk starts without a journal. One of the desks
+    /// then holds or cancels the payment.
     pub(super) async fn prune_markers(&self, payment: &KeptRequest) {
         let (history_ms, references_ms) = (Some(KEEP_HISTORY_MS_MIN), Some(KEEP_REFERENCES_MS));
         let is_set = |state: &LedgerState| {
@@ -116,7 +121,8 @@ impl Twins {
 
         let holder = usize::from(!is_cancelled && self.dice.chance(350));
         if holder == 1 {
-            // it finds no marker, so it uses the number of a pruned one that the first desk still has
+            // The second desk finds no marker, so it reuses the number of a pruned marker that the first desk still
+            // has.
             self.restart(1, DeskHost::lose_disk).await;
             self.hold(1, Some(Route::Queued), payment).await;
         } else {
@@ -148,7 +154,7 @@ impl Twins {
         }
     }
 
-    /// Repeats a hold until it is acknowledged as shared.
+    /// Repeats a hold until the desk confirms that it has shared the hold through the ledger.
     async fn hold(&self, desk: usize, route: Option<Route>, payment: &KeptRequest) {
         loop {
             let view = match route {
@@ -158,7 +164,8 @@ impl Twins {
                 }
                 Some(route @ (Route::QueuedFile | Route::ImmediateFile)) => {
                     match self.report_of_row(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
-                        // a queued file promises to share its holds, even if it reports no instruction
+                        // Accepting a queued file guarantees that its holds are shared, even if the report has no
+                        // instruction.
                         Some(report) if report.instruction.is_none() && route == Route::QueuedFile => return,
                         report => report.and_then(|report| report.instruction).map(|view| *view),
                     }

@@ -1,7 +1,9 @@
-//! The naive model of a day: every version that each instruction may have, and the check of each settlement against those.
+//! The reference model of a settlement day. It tracks every possible version of each instruction, and checks each
+//! settlement against those versions.
 //!
-//! A call adds the versions that it would make. Its answer takes away those that it rules out, and no answer leaves them all. The
-//! calls about one instruction come one after another, and the ledger is read before each of them begins or ends.
+//! A request adds the versions that it could produce, and its response removes the versions that it rules out. Without
+//! a response, all versions remain possible. Requests for one instruction are sequential, and the model reads the
+//! ledger before each request starts and before it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,28 +24,29 @@ use crate::sim::world::Simulation;
 /// How long after midnight a transaction that was sent before it may commit, if nothing fails.
 const IN_FLIGHT: Duration = Duration::from_secs(3);
 
-/// `None` stands for an instruction that was not kept.
+/// The possible versions of an instruction. `None` means that the instruction was not queued.
 pub(super) type Versions = Vec<Option<KeptVersion>>;
 
-/// All that the model knows of an instruction.
+/// The model's record of one instruction.
 #[derive(Debug)]
 pub(super) struct Dossier {
-    /// As it was first sent.
+    /// The instruction as it was first submitted.
     pub(super) first: Written,
     pub(super) desk: DeskHost,
     pub(super) possible: Versions,
     pub(super) settled_in: Option<TransactionId>,
-    /// The last state that its desk has shown.
+    /// The state that the desk last reported for the instruction.
     pub(super) shown: Option<KeptState>,
-    /// The instruction that its desk has last shown as its match.
+    /// The number of the matching instruction that the desk last reported.
     pub(super) shown_partner: Option<usize>,
-    /// The only trade that it may match.
+    /// The only trade instruction that this instruction may match.
     pub(super) partner: Option<usize>,
-    /// The instruction that gets funds first, and the life of the desk in which that holds.
+    /// The instruction that must be funded before this one, and the desk generation for which that holds.
     pub(super) yields_to: Option<(usize, u64)>,
-    /// Whether it is part of a circle that netting has to settle.
+    /// Whether the instruction is part of a cycle that netting must settle.
     pub(super) is_in_circle: bool,
-    /// Whether a crash interrupted a change, which may have withdrawn its offer. The desk then holds it.
+    /// Whether a crash interrupted a change that may have withdrawn the instruction's offer. The desk then puts the
+    /// instruction on hold.
     pub(super) has_interrupted_change: bool,
 }
 
@@ -63,10 +66,10 @@ pub(super) struct DayModel {
     observations: Observations,
     /// The virtual time at which the second day begins.
     pub(super) midnight: Duration,
-    /// The same as a log time, and that of the last batch.
+    /// The log time at which the second day begins.
     second_day: LogTime,
     log_time: LogTime,
-    /// Whether the ledger prunes, so that a desk may not know what has become of an instruction, and may hold it.
+    /// Whether the ledger prunes its history. If so, a desk may miss the outcome of an instruction and put it on hold.
     pub(super) may_have_gaps: bool,
     pub(super) dossiers: Vec<Dossier>,
     pub(super) transfers: Vec<Transfer>,
@@ -106,14 +109,15 @@ impl DayModel {
         }
     }
 
-    /// The earliest and the latest day that a desk can show. Without faults it learns of midnight soon, and never before the ledger.
+    /// Returns the earliest and the latest day that a desk may report as today. A desk never passes midnight before the
+    /// ledger does, and without faults it follows soon afterwards.
     pub(super) fn today(&self) -> [CalendarDay; 2] {
         let must_know = self.world.now() > self.midnight + IN_FLIGHT && self.world.faults() == 0;
         [must_know, self.log_time >= self.second_day]
             .map(|is_past| if is_past { CalendarDay::Second } else { CalendarDay::First })
     }
 
-    /// Returns the number of a new instruction.
+    /// Adds an instruction to the model and returns its number.
     pub(super) fn add(&mut self, first: Written, desk: DeskHost) -> usize {
         let (settled_in, shown, shown_partner, partner, yields_to) = Default::default();
         let (possible, is_in_circle) = (vec![None], false);
@@ -133,7 +137,8 @@ impl DayModel {
         self.dossiers.len() - 1
     }
 
-    /// Notes that a step may take effect from now on. Returns the versions without it, and those with it.
+    /// Records that a step may take effect from now on. Returns the instruction's possible versions before and after
+    /// the step.
     pub(super) fn begin(&mut self, number: usize, step: DayStep, token: &'static str) -> [Versions; 2] {
         let dossier = &mut self.dossiers[number];
         let before = dossier.possible.clone();
@@ -147,7 +152,7 @@ impl DayModel {
         [before, after]
     }
 
-    /// Keeps only the versions that an answer allows. It is false if there are none.
+    /// Retains only the versions that are consistent with a response. Reports a violation if there are none.
     pub(super) fn narrow(&mut self, number: usize, is_allowed: impl Fn(&Option<KeptVersion>) -> bool, answer: &str) {
         let Dossier { possible, settled_in, .. } = &self.dossiers[number];
         let allowed: Versions = possible.iter().filter(|it| is_allowed(it)).cloned().collect();
@@ -159,7 +164,7 @@ impl DayModel {
         }
     }
 
-    /// Checks the batches that are new.
+    /// Reads and checks the batches that were applied since the last call.
     pub(super) fn read_ledger(&mut self) {
         while let Some(batch) = self.observations.batch(self.batch + 1) {
             (self.batch, self.log_time) = (self.batch + 1, batch.head.log_time);
@@ -184,7 +189,8 @@ impl DayModel {
         }
     }
 
-    /// The ledger does not hold signers to their legs. Only the issuer's holdings may change by something else.
+    /// Checks that a transaction's net balance changes equal its declared legs, which the ledger does not enforce. Only
+    /// the issuer's balance may change by a different amount.
     fn check_net_changes(&self, transfer: &Transfer, settlements: &[SettlementEvent]) {
         let Some(first) = settlements.first() else { return };
         let [mut legs, mut moved] =
@@ -254,7 +260,8 @@ impl DayModel {
             let why = dossier.versions().find_map(|it| it.obstacle(today)).unwrap_or("although it was refused");
             format!("instruction {number} settles {why}: {:?}", dossier.possible)
         });
-        // a fault can delay what was sent in time. Then the desk must not show any other state than `settling`
+        // A fault can delay a transaction that was sent in time. The desk must then report no state other than
+        // `settling`.
         let is_late =
             dossier.first.last_day == Some(CalendarDay::First) && self.world.now() > self.midnight + IN_FLIGHT;
         self.check(Property::AsWritten, !is_late || self.world.faults() > 0, || {
@@ -273,7 +280,8 @@ impl DayModel {
         allowed
     }
 
-    /// Funds that arrive are saved for the first in the queue. A desk that restarts forgets what it has saved.
+    /// Checks that incoming funds were reserved for the first instruction in the queue. A desk loses its reservations
+    /// when it restarts.
     fn check_turn(&self, number: usize, dossier: &Dossier) {
         let Some((ahead, _)) = dossier.yields_to.filter(|(_, life)| *life == dossier.desk.life()) else { return };
         let Dossier { first, settled_in, .. } = &self.dossiers[ahead];
@@ -298,14 +306,14 @@ impl DayModel {
         self.batch
     }
 
-    /// What a party has free now.
+    /// Returns a party's current unlocked balance of an asset.
     pub(super) fn free(&self, party: Party, symbol: &str) -> i128 {
         let (held, locked) = transfers::balance(&self.transfers, (party, asset(symbol)));
         held - locked
     }
 }
 
-/// The instructions whose references an event has.
+/// Returns the numbers of the instructions whose references appear in `event`.
 fn named(event: &SettlementEvent) -> impl Iterator<Item = usize> {
     event.references.iter().filter_map(|(_, reference)| number_of(reference.as_str()))
 }

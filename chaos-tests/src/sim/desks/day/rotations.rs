@@ -1,7 +1,9 @@
-//! The third phase of a day: Alice rotates her keys while her desks have stopped, queued and in-flight settlements.
+//! The third phase of a settlement day, in which Alice rotates her keys while her desks have held, cancelled, queued
+//! and in-flight settlements.
 //!
-//! The model is that of `stops`: a stopped payment is not on the ledger, and every other one gets there once. The phase has its
-//! own cluster, because the second phase may leave one that prunes markers within seconds.
+//! The model is the same as in `stops`: a held or cancelled payment never reaches the ledger, and every other payment
+//! settles exactly once. This phase has its own cluster, because the second phase may configure its cluster to prune
+//! markers within seconds.
 
 use std::time::Duration;
 
@@ -110,7 +112,8 @@ impl Twins {
         Some(())
     }
 
-    /// Sets a 2-of-3 policy with new keys. Unless they are late, the first desk gets them beforehand, as it does from the wallet.
+    /// Sets a 2-of-3 signing policy with new keys. Unless `are_keys_late` is set, the first desk receives the keys
+    /// beforehand, as it would from the wallet.
     async fn rotate(&self, client: &Client, file: &mut PartyFile, are_keys_late: bool) -> Option<()> {
         sleep(Duration::from_millis(self.dice.between(0..=40))).await;
         let new = [(); 3].map(|()| KeySource::File(self.dice.number().to_string().into()));

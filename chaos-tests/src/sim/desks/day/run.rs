@@ -30,13 +30,14 @@ use crate::sim::world::Simulation;
 
 /// Virtual time of one step.
 const STEP: Duration = Duration::from_millis(750);
-/// The preparation is over by then, in virtual time.
+/// The virtual time by which the setup of the day has finished.
 const OPENING: Duration = Duration::from_secs(5);
-/// The ledger is read this often, which is how exactly the model knows when something has settled.
+/// The interval at which the model reads the ledger, which limits how precisely it knows settlement times.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 /// The share of seeds that end with key rotations.
 const ROTATIONS_PER_MILLE: u32 = 333;
-/// Time zones, with the minutes by which the second day begins there before the simulator's usual calendar does.
+/// Time zones, each with the number of minutes by which the start of its second day precedes the simulator's default
+/// start time.
 const ZONES: [(&str, u64); 3] = [("America/Los_Angeles", 0), ("UTC", 480), ("Asia/Kathmandu", 825)];
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
@@ -114,7 +115,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     SeedReport { operations, acknowledged, batches, stopped, ..SeedReport::of(&options, artifacts) }
 }
 
-/// Starts the desks, describes the assets, makes the settings, and gives some firms a little.
+/// Starts the desks, describes the assets, applies the settings, and gives some firms a small balance.
 async fn prepare(clerks: &Clerks, zone: &str, is_private: bool) -> Option<()> {
     for desk in &clerks.desks {
         desk.start().await;
@@ -147,7 +148,7 @@ async fn prepare(clerks: &Clerks, zone: &str, is_private: bool) -> Option<()> {
     Some(())
 }
 
-/// Begins one scene after another until this virtual time, without waiting for any.
+/// Starts random scenarios until the virtual time `until`, without waiting for them to finish.
 async fn work(clerks: &Clerks, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
     let (mut scenes, pause_max) = (vec![tokio::spawn(clerks.clone().queue())], clerks.dice.between(1_200..=3_000));
     while clerks.world.now() < until {

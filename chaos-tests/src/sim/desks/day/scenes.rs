@@ -1,4 +1,4 @@
-//! The business of a day. Scenes overlap, and compete for the same scarce funds.
+//! The trading scenarios of a settlement day. Scenarios overlap and compete for the same scarce funds.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use super::clerks::{AUTHORS, CHECKER, Clerks, RETRY_PAUSE};
 use super::written::{Amount, CalendarDay, DayStep, GOLD, HOUSE, UNHELD, Written};
 use crate::sim::desks::orders::{BOND, CASH, Trader};
 
-/// Those who trade.
+/// The parties that trade during a settlement day.
 pub(super) const FIRMS: [Trader; 4] = [Trader::Alice, Trader::Carol, Trader::Dave, Trader::Bob];
-/// About as long as a settlement takes, in milliseconds.
+/// The range of delays that make a request race with a settlement, in milliseconds. A settlement takes about this long.
 const RACE_MILLIS: RangeInclusive<u64> = 0..=90;
 
 impl Clerks {
-    /// Plays one scene.
+    /// Runs one randomly chosen scenario.
     pub(super) async fn act(self) {
         let (pair, pair_in_house) = (self.two_of(&FIRMS), self.two_of(&HOUSE));
         match self.dice.between(0..=99) {
@@ -40,7 +40,7 @@ impl Clerks {
         }
     }
 
-    /// A large payment waits, with small ones before and behind it, while its funds arrive in parts.
+    /// Queues a large payment between two small payments, and then funds the payer in instalments.
     pub(super) async fn queue(self) {
         let (pair, part) = (self.two_of(&FIRMS), Amount { symbol: GOLD, units: 2_500 });
         let pay =
@@ -60,7 +60,7 @@ impl Clerks {
         }
     }
 
-    /// Both sides send a trade, each in its own time. They do not always agree.
+    /// Submits both sides of a trade at independent times. The two sides do not always match.
     async fn trade(&self, pair: [Trader; 2]) {
         let mut sides = Written::sides(pair, self.bonds(), self.cash()).map(|side| self.with_options(side));
         let (date, common) = (sides[0].date, self.dice.between(0..=2));
@@ -79,7 +79,7 @@ impl Clerks {
         .await;
     }
 
-    /// One side of a trade is stopped just when the other arrives.
+    /// Holds, cancels or amends one side of a trade just as the other side arrives.
     async fn stop_at_the_last_moment(&self, pair: [Trader; 2]) {
         let sides = Written::sides(pair, self.bonds(), self.small_cash());
         join_all(sides.map(|side| self.fund(side.party, side.deliver))).await;
@@ -95,9 +95,10 @@ impl Clerks {
         futures::join!(self.keep(late), stop);
     }
 
-    /// Two sales that are equal, and their purchases. At one desk they match in order, unless a common reference decides.
+    /// Submits two identical sales and their purchases. Within one desk they match in submission order, unless a common
+    /// reference determines the match.
     async fn equal_trades(&self, pair: [Trader; 2]) {
-        // no other scene has this quantity
+        // No other scenario uses this quantity.
         let security =
             Amount { symbol: BOND, units: 501 + u64::try_from(self.model().dossiers.len()).unwrap_or_default() };
         let [sale, purchase] = Written::sides(pair, security, self.small_cash());
@@ -112,7 +113,8 @@ impl Clerks {
         }
     }
 
-    /// Bonds pass through the house. The last link is sent first, and the first seller gets its bonds last.
+    /// Submits a chain of bond trades through the in-house traders. The last trade is submitted first, and the first
+    /// seller receives its bonds last.
     async fn chain(&self) {
         let (security, cash) = (self.bonds(), self.small_cash());
         for pair in [[Trader::Dave, Trader::Bob], [Trader::Carol, Trader::Dave], [Trader::Alice, Trader::Carol]] {
@@ -121,13 +123,14 @@ impl Clerks {
         self.fund(Trader::Alice, security).await;
     }
 
-    /// Payments, swaps or trades that offset each other, mostly in assets that nobody holds. The others are changed at random.
+    /// Submits a cycle of payments, swaps or trades that offset each other, usually in assets that no party holds.
+    /// Instructions in other assets also receive random changes.
     async fn circle(&self) {
         let parties = if self.dice.chance(300) { self.two_of(&HOUSE).to_vec() } else { HOUSE.to_vec() };
         let is_unheld = self.dice.chance(600);
         let [cash, security] = if is_unheld { UNHELD } else { [CASH, BOND] };
         let must_settle = self.may_net_all || parties.len() == 2;
-        // the links of a circle that has to stay must not offset those of others
+        // Scale up a cycle that must remain unsettled, so that its instructions cannot offset those of other cycles.
         let factor = if is_unheld && !must_settle { 1_000_000 } else { 1 };
         let [cash, security] = [(cash, self.small_cash()), (security, self.bonds())]
             .map(|(symbol, amount)| Amount { symbol, units: amount.units * factor });
@@ -151,7 +154,7 @@ impl Clerks {
         .await;
     }
 
-    /// Sends an instruction, and now and then does something about it.
+    /// Submits an instruction, and then changes, resubmits or reads it at random intervals.
     async fn attend(&self, mut written: Written) {
         written.last_day = written.last_day.filter(|last| Some(*last) >= written.date);
         let number = self.draft(written);
@@ -200,7 +203,8 @@ impl Clerks {
         }
     }
 
-    /// Few amounts, so that trades of different scenes may match. The largest need an approval, one of them only with a tolerance.
+    /// Picks one of a few cash amounts, so that trades from different scenarios can match. The largest amount needs
+    /// approval, and the second largest needs it only if it has a tolerance.
     fn cash(&self) -> Amount {
         Amount { symbol: CASH, units: self.one_of(&[5_000, 10_000, 10_025, 20_000, 40_000, 50_000]) }
     }

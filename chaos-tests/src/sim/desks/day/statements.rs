@@ -1,4 +1,4 @@
-//! Holds a party's statements against what the ledger's transactions have moved.
+//! Checks a party's account statements against the balance changes of the ledger's transactions.
 
 use desk_engine::{AssetBalance, Sight, Statement, StatementRequest};
 use ledger::LogTime;
@@ -11,14 +11,14 @@ use crate::check::Property;
 use crate::sim::desks::orders::{Trader, asset};
 
 impl Clerks {
-    /// Asks for a statement between the moments of any two transactions.
+    /// Requests and checks a statement for the period between two random transactions.
     pub(super) async fn ask_for_statement(&self, trader: Trader) {
         let moment = || self.dice.pick(&self.model().transfers).map(|it| it.time.plus_millis(self.dice.between(0..=1)));
         let (one, other) = (moment(), moment());
         self.statement(trader, one.min(other), one.max(other).filter(|_| self.dice.chance(600))).await;
     }
 
-    /// Returns `None` if the desk makes none.
+    /// Requests a statement and checks it against the model. Returns `None` if the desk produces no statement.
     pub(super) async fn statement(&self, trader: Trader, from: Option<LogTime>, to: Option<LogTime>) -> Option<()> {
         let (request, acknowledged) =
             (StatementRequest::between(trader.party(), from, to), self.model().newest_batch());
@@ -56,7 +56,7 @@ impl DayModel {
     }
 }
 
-/// What is held, and how much of it is locked.
+/// Returns the total balance and its locked part, in minor units.
 fn numbers(balance: &AssetBalance) -> (i128, i128) {
     let [free, locked] =
         [balance.free, balance.locked].map(|it| it.to_string().parse::<i128>().expect("amounts here are small"));

@@ -1,7 +1,8 @@
-//! The second phase of a day: payments are stopped at one desk, and everything is tried to make them settle anyway.
+//! The second phase of a settlement day, which stops payments at one desk, for example with a hold, and then tries
+//! every way to settle them anyway.
 //!
-//! Each scene has an asset and a reference of its own. The model is one fact: a payment whose stop was acknowledged as shared is not
-//! on the ledger until that stop is lifted, and then it is there once.
+//! Each scenario has its own asset and reference. There is one invariant: once a desk confirms that it has shared a
+//! stop, the payment does not settle until the stop is lifted, and then it settles exactly once.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::desks::run::RECOVERY_TIMEOUT;
 
 const SCENES: usize = 4;
-/// Long enough for a payment that nothing stops.
+/// The time within which a payment settles if nothing stops it.
 const SETTLING: Duration = Duration::from_millis(1_200);
 const DAY_MILLIS: i64 = 86_400_000;
 
@@ -44,9 +45,9 @@ impl Twins {
             for scene in (1..=SCENES).take_while(|_| self.world.violated().is_none()) {
                 let payment = &self.new_payment().await;
                 match self.dice.between(0..=14) {
-                    // last, because it leaves a cluster of one node
+                    // This scenario runs last, because it leaves a single-node cluster.
                     0..=3 if has_faults && scene == SCENES => Box::pin(self.restore_ledger(payment)).await,
-                    // last, because other scenes rely on old references
+                    // This scenario runs last, because the others rely on old references.
                     4..=7 if has_faults && scene == SCENES => Box::pin(self.prune_markers(payment)).await,
                     0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
                     6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
@@ -159,7 +160,8 @@ impl Twins {
         self.world.tally("a settlement despite a stop is reported");
     }
 
-    /// The ledger loses a marker, and the desk that wrote it has to write it again.
+    /// Restores the ledger from a backup that predates a stop's marker. The desk that wrote the marker must write it
+    /// again.
     async fn restore_ledger(&self, payment: &KeptRequest) {
         let leader = self.venue.present(|era| era.cluster.leaders().first().copied());
         if self.venue.back_up(leader.unwrap_or(1)).await.is_none() {
@@ -178,7 +180,8 @@ impl Twins {
         self.world.tally("a stop outlasts a restore of the ledger");
     }
 
-    /// The second desk has a lease, sleeps through the stop, and gets the payment as it wakes up.
+    /// The second desk holds a lease, is suspended while the payment is put on hold, and receives the payment as it
+    /// resumes.
     async fn retry_at_stalled_desk(&self, payment: &KeptRequest) {
         self.fund(Trader::Alice, &payment.reference, 200).await;
         self.send(1, Route::Immediate, &renamed(payment, "W")).await;
@@ -250,7 +253,8 @@ impl Twins {
         self.expect_unsettled(payment, "after the loss of a file").await;
     }
 
-    /// A swap gets its cash, for which a later payment also waits, and only then its securities.
+    /// Funds a swap's cash leg, which a later payment is also waiting for, before its securities leg. The swap must
+    /// still settle.
     async fn fund_legs_in_turn(&self, payment: &KeptRequest) {
         let security = self.new_payment().await;
         let swap = KeptRequest {
@@ -309,7 +313,7 @@ pub(super) fn renamed(payment: &KeptRequest, prefix: &str) -> KeptRequest {
     KeptRequest { reference: format!("{prefix}{}", payment.reference), ..payment.clone() }
 }
 
-/// An amendment to more than the payer is going to have.
+/// Returns an amendment that raises the amount above the funds that the payer will receive.
 fn larger(payment: &KeptRequest) -> KeptChange {
     KeptChange::Amend(Box::new(Amendment { deliver: Some(amount(200, &payment.reference)), ..Amendment::default() }))
 }

@@ -1,10 +1,10 @@
-//! What transactions have really moved, by their inputs and outputs.
+//! Computes the actual balance changes of transactions from their inputs and outputs.
 
 use std::collections::BTreeMap;
 
 use ledger::{AssetType, Body, Command, Contract, Intent, Leg, LogTime, Party};
 
-/// Minor units by party and asset. None is zero.
+/// Balance changes in minor units, by party and asset. Zero entries are omitted.
 pub(super) type Changes = BTreeMap<(Party, AssetType), i128>;
 
 pub(super) fn add(changes: &mut Changes, account: (Party, AssetType), units: i128) {
@@ -25,14 +25,14 @@ pub(super) fn of_legs<'a>(legs: impl IntoIterator<Item = &'a Leg>) -> Changes {
     changes
 }
 
-/// A committed transaction.
+/// The balance changes of a committed transaction.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) batch: u64,
     pub(super) time: LogTime,
-    /// What it does to the parties' holdings, locked or not.
+    /// The changes to the parties' total balances, including locked funds.
     pub(super) held: Changes,
-    /// The locked part of that.
+    /// The changes to the parties' locked balances.
     pub(super) locked: Changes,
 }
 
@@ -64,7 +64,7 @@ impl Transfer {
     }
 }
 
-/// What a party holds of an asset after these transactions, and how much of it is locked.
+/// Returns an account's total balance and its locked part after `transfers`.
 pub(super) fn balance<'a>(
     transfers: impl IntoIterator<Item = &'a Transfer>,
     account: (Party, AssetType),

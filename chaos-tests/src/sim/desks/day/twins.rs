@@ -86,7 +86,8 @@ impl Twins {
         }
     }
 
-    /// Describes an asset that nobody holds. Returns a payment of 100 of it from Alice to Bob, whose reference is the symbol.
+    /// Describes a new asset that no party holds. Returns a payment of 100 units from Alice to Bob, with the asset's
+    /// symbol as its reference.
     pub(super) async fn new_payment(&self) -> KeptRequest {
         let symbol = format!("C{:X}", self.dice.number() >> 32);
         let description =
@@ -120,7 +121,7 @@ impl Twins {
         self.issue_directly(Trader::Bank, &reference, (asset(symbol), trader, units)).await;
     }
 
-    /// Settles under a party's reference as a wallet would, which knows of no stop.
+    /// Issues an asset under the issuer's reference as a wallet would, bypassing the desks and their holds.
     pub(super) async fn issue_directly(
         &self,
         issuer: Trader,
@@ -143,7 +144,7 @@ impl Twins {
         }
     }
 
-    /// Returns the queued instruction, if the payment has become one.
+    /// Sends a payment to a desk by `route`. Returns the queued instruction, if the desk reports one.
     pub(super) async fn send(&self, desk: usize, route: Route, payment: &KeptRequest) -> Option<KeptView> {
         self.world.record(&TraceEvent::Note(&format!("desk {desk} gets {route:?} {payment:?}")));
         if matches!(route, Route::QueuedFile | Route::ImmediateFile) {
@@ -240,7 +241,7 @@ impl Twins {
         .await
     }
 
-    /// Cuts a desk's power, does something to its disk, and starts it again.
+    /// Crashes a desk, calls `while_down` on its machine, and starts the desk again.
     pub(super) async fn restart(&self, desk: usize, meanwhile: impl FnOnce(&DeskHost)) {
         self.desks[desk].crash();
         meanwhile(&self.desks[desk]);
@@ -248,7 +249,7 @@ impl Twins {
         self.call(desk, |_engine| async {}).await;
     }
 
-    /// The number of settlements in the ledger's present history whose references begin so.
+    /// Counts the settlements in the ledger's current history whose references start with `prefix`.
     pub(super) fn settlements_of(&self, prefix: &str) -> usize {
         let eras = self.venue.eras();
         let references = eras.last().into_iter().flat_map(|era| &era.books.settled_references);

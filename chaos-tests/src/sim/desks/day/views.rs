@@ -1,4 +1,4 @@
-//! Holds what a desk says of an instruction against the model.
+//! Checks a desk's responses about an instruction against the model.
 
 use desk_engine::{EngineError, KeptAction, KeptState, KeptView};
 
@@ -6,7 +6,7 @@ use super::model::{DayModel, Versions};
 use super::written::{CalendarDay, DayStep, KeptVersion, number_of};
 use crate::check::Property;
 
-/// What was true when a call began.
+/// The model's state at the start of a request for an instruction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CallStart {
     pub(super) number: usize,
@@ -20,7 +20,8 @@ impl DayModel {
         CallStart { number, had_settled: self.dossiers[number].settled_in.is_some(), day: self.today()[0] }
     }
 
-    /// Checks that a step could be confirmed. Earlier steps without an answer have ended by then.
+    /// Checks that the desk was allowed to accept a step. Earlier steps that received no response have finished by
+    /// then.
     pub(super) fn confirmed(&mut self, start: CallStart, step: DayStep, after: &Versions, view: &KeptView) {
         let CallStart { number, .. } = start;
         if step == DayStep::Approve {
@@ -54,7 +55,7 @@ impl DayModel {
         self.note_state(start, end);
     }
 
-    /// Checks an answer that the desk does not have an instruction.
+    /// Checks a "not found" response, which is valid only if the instruction was never acknowledged.
     pub(super) fn not_found(&self, number: usize) {
         let dossier = &self.dossiers[number];
         self.check(Property::TrueAnswers, dossier.possible.contains(&None) && dossier.shown.is_none(), || {
@@ -76,7 +77,7 @@ impl DayModel {
         self.note_state(start, view.state);
     }
 
-    /// Checks a state against the ledger, the calendar and the states before it.
+    /// Checks a reported state against the ledger, the calendar and the previously reported state, and records it.
     fn note_state(&mut self, start: CallStart, state: KeptState) {
         let (number, dossier) = (start.number, &self.dossiers[start.number]);
         let (has_settled, ends_first) =
@@ -109,7 +110,7 @@ impl DayModel {
         self.dossiers[number].shown = Some(state);
     }
 
-    /// The possible versions that a view can stand for.
+    /// Returns the instruction's possible versions that are consistent with `view`.
     fn shown_versions(&self, start: CallStart, view: &KeptView) -> Versions {
         let dossier = &self.dossiers[start.number];
         let desk_did =

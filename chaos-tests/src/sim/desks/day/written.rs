@@ -1,4 +1,4 @@
-//! Instructions as firms write them, and what a change makes of one.
+//! The model's form of the instructions that firms submit, and the effect of each change on an instruction.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,13 +10,13 @@ use crate::sim::desks::orders::{BOND, CASH, Trader, asset};
 
 /// A currency and a security that nobody ever holds, so that only netting settles them.
 pub(super) const UNHELD: [&str; 2] = ["EUR", "GILT"];
-/// Only the scene about queues uses it.
+/// An asset that only the queue-order scenario uses.
 pub(super) const GOLD: &str = "GOLD";
-/// All have two decimals.
+/// The symbols of all assets of a settlement day. Every asset has two decimals.
 pub(in crate::sim::desks) const SYMBOLS: [&str; 5] = [CASH, BOND, GOLD, UNHELD[0], UNHELD[1]];
 /// The parties of the first desk.
 pub(super) const HOUSE: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Dave];
-/// To deliver more needs an approval.
+/// The amount above which a delivery needs approval.
 pub(super) const APPROVAL_ABOVE: Amount = Amount { symbol: CASH, units: 40_000 };
 /// The tolerance that a desk's settings give to a party.
 pub(super) const USUAL_TOLERANCE: (Trader, Amount) = (Trader::Carol, Amount { symbol: CASH, units: 50 });
@@ -44,7 +44,7 @@ impl fmt::Display for Amount {
     }
 }
 
-/// A run begins on the first day, and ends on the second.
+/// A date in the simulated calendar. A run begins on the first day and ends on the second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CalendarDay {
     First,
@@ -63,7 +63,7 @@ impl CalendarDay {
     }
 }
 
-/// What an instruction says.
+/// The content of an instruction, as a firm submits it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Written {
     pub(super) action: KeptAction,
@@ -71,7 +71,7 @@ pub(super) struct Written {
     pub(super) counterparty: Trader,
     pub(super) deliver: Amount,
     pub(super) receive: Option<Amount>,
-    /// The number in its common reference.
+    /// The number in the instruction's common reference, if it has one.
     pub(super) common: Option<u64>,
     pub(super) tolerance: Option<u64>,
     pub(super) date: Option<CalendarDay>,
@@ -90,7 +90,7 @@ impl Written {
         Self { action, party, counterparty, deliver, receive, common, tolerance, date, last_day, priority: 5 }
     }
 
-    /// The seller's side and the buyer's.
+    /// Returns the seller's and the buyer's instructions for a trade.
     pub(super) const fn sides([seller, buyer]: [Trader; 2], security: Amount, cash: Amount) -> [Self; 2] {
         [
             Self::new(KeptAction::Trade, [seller, buyer], security, Some(cash)),
@@ -106,20 +106,20 @@ impl Written {
         HOUSE.contains(&self.party) && HOUSE.contains(&self.counterparty)
     }
 
-    /// By how much its cash may differ, in minor units.
+    /// Returns the amount by which the counterparty's cash amount may differ, in minor units.
     pub(super) fn tolerated(&self) -> u64 {
         let (party, usual) = USUAL_TOLERANCE;
         let has_usual = self.is_purchase() && self.party == party && self.deliver.symbol == usual.symbol;
         self.tolerance.unwrap_or(if has_usual { usual.units } else { 0 })
     }
 
-    /// The most that each party gives.
+    /// Returns the maximum amount that each party delivers.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (Trader, Amount)> + use<> {
         let theirs = self.receive.map(|amount| (self.counterparty, amount));
         [(self.party, self.deliver.plus(self.tolerated()))].into_iter().chain(theirs)
     }
 
-    /// What it does to the parties' holdings.
+    /// Returns the balance changes that settling the instruction causes.
     pub(super) fn changes(&self) -> Changes {
         let (mut changes, parties) = (Changes::new(), [self.party.party(), self.counterparty.party()]);
         add_leg(&mut changes, parties, asset(self.deliver.symbol), self.deliver.units.into());
@@ -129,7 +129,7 @@ impl Written {
         changes
     }
 
-    /// Whether it is a purchase that matches this sale.
+    /// Whether this instruction is a purchase that matches `sale`.
     pub(super) fn buys(&self, sale: &Self) -> bool {
         let is_tolerated = |cash: Amount| {
             cash.symbol == self.deliver.symbol && cash.units.abs_diff(self.deliver.units) <= self.tolerated()
@@ -164,17 +164,17 @@ impl Written {
     }
 }
 
-/// Each instruction has a reference of its own.
+/// Returns the unique reference of the instruction with this number.
 pub(super) fn reference(number: usize) -> String {
     format!("K-{number}")
 }
 
-/// The instruction that a reference, or that of an offer, stands for.
+/// Parses the instruction number from the reference of an instruction or of its offer.
 pub(super) fn number_of(reference: &str) -> Option<usize> {
     reference.strip_prefix("K-")?.split(' ').next()?.parse().ok()
 }
 
-/// What a clerk asks for an instruction.
+/// An action that a user requests for an instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DayStep {
     Keep { written: Written, hold: bool },
@@ -188,7 +188,7 @@ pub(super) enum DayStep {
 }
 
 impl DayStep {
-    /// `None` for [`Self::Keep`].
+    /// Converts the step to the desk's change request, or returns `None` for [`Self::Queue`].
     pub(super) fn change(self) -> Option<KeptChange> {
         let (amend, blank) = (|amendment| KeptChange::Amend(Box::new(amendment)), Amendment::default());
         Some(match self {
@@ -204,19 +204,20 @@ impl DayStep {
     }
 }
 
-/// What a desk may have of an instruction.
+/// One version of an instruction that a desk may have stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeptVersion {
     pub(super) written: Written,
     pub(super) is_held: bool,
     pub(super) is_cancelled: bool,
-    /// `None` if it has never needed an approval.
+    /// Whether the instruction is approved, or `None` if it has never needed approval.
     pub(super) is_approved: Option<bool>,
     pub(super) authors: BTreeSet<&'static str>,
 }
 
 impl KeptVersion {
-    /// What a token's step makes of a version, or of no instruction. `None` if the step has to be refused.
+    /// Returns the version that results when `token` applies `step`, or `None` if the desk must refuse the step.
+    /// `before` is `None` if the instruction is not queued yet.
     pub(super) fn after(before: Option<&Self>, step: DayStep, token: &'static str) -> Option<Self> {
         let mut after = match (before, step) {
             (None, DayStep::Keep { written, hold }) => {
@@ -244,7 +245,7 @@ impl KeptVersion {
         Some(after)
     }
 
-    /// Why it must not settle on a day.
+    /// Returns the reason, if any, why this version must not settle on `today`.
     pub(super) fn obstacle(&self, today: CalendarDay) -> Option<&'static str> {
         let obstacles = [
             (self.is_cancelled, "after its cancellation"),

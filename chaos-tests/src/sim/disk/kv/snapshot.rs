@@ -70,7 +70,7 @@ impl SimSnapshot {
         corruption_in(&self.content())
     }
 
-    /// The same files, as a new process or a copy of the disk finds them.
+    /// Returns the snapshot as a new process or a copy of the disk would find it, without its discarded flag.
     pub(super) fn reopened(&self) -> Self {
         Self {
             manifest: self.manifest.clone(),
