@@ -10,7 +10,7 @@ use std::time::Duration;
 use node::network::TrafficClass;
 use sequencer::NodeId;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The time for which a node runs between two pauses.
 pub const PAUSE_INTERVAL: Duration = Duration::from_secs(3);

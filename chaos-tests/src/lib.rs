@@ -11,7 +11,7 @@
 //!
 //! The checks deliberately never use the ledger's own `apply` function.
 
-pub mod dice;
+pub mod rng;
 pub mod impairments;
 pub mod history;
 mod recording;

@@ -28,5 +28,5 @@ pub(crate) fn signed(members: &[Transaction]) -> Vec<SignedTransaction> {
 /// If the bytes are not canonical.
 pub(crate) fn decoded(members: &[Bytes]) -> Vec<SignedTransaction> {
     let decode = |bytes: &Bytes| SignedTransaction::decode(bytes.clone());
-    members.iter().map(decode).collect::<Result<_, _>>().expect("what the market makes is canonical")
+    members.iter().map(decode).collect::<Result<_, _>>().expect("the market produces canonical transactions")
 }

@@ -81,7 +81,7 @@ impl<'a> Position<'a> {
             };
             return format!("--{name}={}", value_of(self.named(name), value));
         }
-        let command = *self.commands.last().expect("the program is the first");
+        let command = *self.commands.last().expect("the root command is always present");
         if let (None, Some(subcommand)) = (option, command.find_subcommand(text)) {
             self.commands.push(subcommand);
             return text.to_owned();

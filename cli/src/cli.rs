@@ -28,7 +28,7 @@ mod role;
 mod settings;
 mod limits;
 pub mod endpoints;
-pub mod typed;
+pub mod parsers;
 mod http;
 mod signals;
 mod governor_key;
@@ -45,7 +45,7 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory, Parser, Subcommand};
 use seams::priority::{self, Priority};
 
-use crate::laboratory::{self, LaboratoryArguments};
+use crate::harness::{self, LaboratoryArguments};
 
 pub use signals::{end_by_signals, until_stopped};
 
@@ -193,7 +193,7 @@ impl Cli {
             CliCommand::Trust(arguments) => Box::pin(trust::run(arguments)).await,
             CliCommand::Verify(command) => verify::run(command).await,
             CliCommand::Proof(command) => proof::run(command).await,
-            CliCommand::Replay(_) | CliCommand::Chaos(_) => laboratory::run_there(),
+            CliCommand::Replay(_) | CliCommand::Chaos(_) => harness::run_there(),
             CliCommand::Explain(arguments) => explain::run(&arguments),
             CliCommand::Completions(arguments) => completions::run(&arguments),
         }

@@ -1,7 +1,7 @@
 //! The `seriatim` binary's server roles and command-line tools. The crate is also a library, because the test harness
 //! shares its options and output formats.
 
-pub mod laboratory;
+pub mod harness;
 pub mod cli;
 mod environment;
 mod arguments;

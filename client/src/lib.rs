@@ -52,7 +52,7 @@ pub use funding::account::Account;
 pub use funding::legs::{allocations_to_settle, refundable_prefix};
 pub use funding::strategy;
 pub use funding::wallet::{Balance, Claim, Wallet, WalletOptions};
-pub use ledger::memory::{ForgottenReferences, ReferenceStatus};
+pub use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
 pub use proto::addressee::{Addressee, LedgerMismatch};
 pub use proto::convert::{AssetStatus, UndescribedUse};
 pub use proto::convert::{

@@ -30,7 +30,7 @@ mod lookups;
 mod connection;
 mod account;
 mod signing;
-mod turns;
+mod reference_queue;
 mod write;
 mod payments;
 mod redemptions;

@@ -17,7 +17,7 @@ use ledger::TransactionId;
 use proto::Problem;
 use serde::Serialize;
 
-use crate::strangers::{SUMMARY_INTERVAL, Strangers};
+use crate::unauthenticated::{SUMMARY_INTERVAL, Strangers};
 
 /// The length of the date prefix of an RFC 3339 timestamp.
 const DATE_LENGTH: usize = "2026-01-01".len();

@@ -11,11 +11,11 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
 
 use crate::access_log::AccessLog;
+use crate::contention::Races;
 use crate::metrics::DeskCounters;
 use crate::node_watch::NodeWatch;
 use crate::policy_watch::PolicyWatch;
 use crate::proof_alarms::ProofAlarms;
-use crate::races::Races;
 use crate::sessions::Sessions;
 use crate::tokens::{TOKENS_FILE, Tokens};
 use crate::trust::TrustWatch;

@@ -2,9 +2,9 @@
 
 pub(crate) mod guard;
 mod dry_run;
-mod repeats;
+mod idempotency;
 mod instructions;
-mod kept;
+mod queued;
 mod files;
 pub(crate) mod results;
 pub(crate) mod mappings;
@@ -14,7 +14,7 @@ pub(crate) mod parties;
 mod statements;
 pub(crate) mod assets;
 pub(crate) mod signing;
-pub(crate) mod passes;
+pub(crate) mod read_credentials;
 pub(crate) mod tokens;
 mod document;
 
@@ -45,16 +45,16 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/files/{id}/approve", post(results::approve_file))
         .route("/v1/failures", get(results::list_failures))
         .route("/v1/failures/{id}/dismiss", post(results::dismiss_failure))
-        .route("/v1/instructions", post(kept::keep_instruction).get(kept::list_instructions))
-        .route("/v1/instructions/{reference}", get(kept::get_instruction))
-        .route("/v1/instructions/{reference}/hold", post(kept::hold_instruction))
-        .route("/v1/instructions/{reference}/release", post(kept::release_instruction))
-        .route("/v1/instructions/{reference}/approve", post(kept::approve_instruction))
-        .route("/v1/instructions/{reference}/amend", post(kept::amend_instruction))
-        .route("/v1/instructions/{reference}/cancel", post(kept::cancel_instruction))
-        .route("/v1/day", get(kept::get_day))
-        .route("/v1/day/release", post(kept::release_day))
-        .route("/v1/settings", get(kept::get_settings).post(kept::change_settings))
+        .route("/v1/instructions", post(queued::keep_instruction).get(queued::list_instructions))
+        .route("/v1/instructions/{reference}", get(queued::get_instruction))
+        .route("/v1/instructions/{reference}/hold", post(queued::hold_instruction))
+        .route("/v1/instructions/{reference}/release", post(queued::release_instruction))
+        .route("/v1/instructions/{reference}/approve", post(queued::approve_instruction))
+        .route("/v1/instructions/{reference}/amend", post(queued::amend_instruction))
+        .route("/v1/instructions/{reference}/cancel", post(queued::cancel_instruction))
+        .route("/v1/day", get(queued::get_day))
+        .route("/v1/day/release", post(queued::release_day))
+        .route("/v1/settings", get(queued::get_settings).post(queued::change_settings))
         .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
         .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))
         .route("/v1/events", get(events::watch_events))
@@ -65,12 +65,12 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/assets/{asset}", get(assets::get_asset))
         .route("/v1/prepare", post(signing::prepare))
         .route("/v1/prepare/description", post(signing::prepare_description))
-        .route("/v1/prepare/pass", post(passes::prepare_pass))
-        .route("/v1/passes", post(passes::add_pass))
+        .route("/v1/prepare/pass", post(read_credentials::prepare_pass))
+        .route("/v1/passes", post(read_credentials::add_pass))
         .route("/v1/submit", post(signing::submit))
         .route("/v1/tokens", get(tokens::list_tokens).post(tokens::add_token))
         .route("/v1/tokens/{name}", delete(tokens::revoke_token))
-        .route_layer(from_fn_with_state(Arc::clone(desk), repeats::replay));
+        .route_layer(from_fn_with_state(Arc::clone(desk), idempotency::replay));
     declared_only(routes, || DeclaredRoutes::of(&document::document()))
         .route_layer(from_fn_with_state(Arc::clone(desk), guard::guard))
         .merge(rest::described(document::document))

@@ -11,11 +11,11 @@
 mod problems;
 mod tokens;
 mod sessions;
-mod strangers;
+mod unauthenticated;
 mod access_log;
 mod principal;
 mod batches;
-mod races;
+mod contention;
 mod node_watch;
 mod proof_alarms;
 mod policy_watch;
@@ -25,10 +25,10 @@ mod desk;
 mod inventory;
 mod health;
 mod metrics;
-mod moments;
+mod period;
 mod statements;
 mod http;
-mod page;
+mod web_ui;
 mod routes;
 
 pub use desk::{Desk, DeskOptions};

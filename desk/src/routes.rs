@@ -17,7 +17,7 @@ impl Desk {
 
     /// As [`Self::router`], for a process that also monitors its certificate and its disk.
     pub fn router_with_health(self: &Arc<Self>, health: HealthMonitor) -> Router {
-        let routes = crate::http::router(self).merge(crate::page::router(self)).with_state(Arc::clone(self));
+        let routes = crate::http::router(self).merge(crate::web_ui::router(self)).with_state(Arc::clone(self));
         let desk = Arc::clone(self);
         with_probes_and_metrics(routes, "desk", health, move || DeskMetrics(Arc::clone(&desk)))
     }

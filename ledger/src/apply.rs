@@ -334,7 +334,7 @@ fn parallel_resolve(
     let mut by_place: Vec<Option<Resolved>> = placed.transactions.iter().map(|_| None).collect();
     for component in resolved {
         for (place, outcome) in component? {
-            let slot = by_place.get_mut(place).expect("only placed transactions are resolved");
+            let slot = by_place.get_mut(place).expect("only sequenced transactions are resolved");
             assert!(slot.replace(outcome).is_none(), "a transaction is resolved once");
         }
     }
@@ -356,9 +356,9 @@ fn assemble(
     effects.created.reserve(created);
     effects.consumed.reserve(consumed);
     for (place, resolved) in placed.transactions.iter().zip(resolved) {
-        let resolved = resolved.expect("every placed transaction is in exactly one component");
+        let resolved = resolved.expect("every sequenced transaction is in exactly one component");
         let prepared = members.get(place.member).and_then(Option::as_ref);
-        let prepared = prepared.expect("only prepared members are placed");
+        let prepared = prepared.expect("only prepared members are sequenced");
         let transaction = prepared.id();
         assert!(
             resolved.outcome.is_committed()
@@ -390,7 +390,7 @@ fn assemble(
             }
         }
         let expected = effects.records.last().map_or(context.next, |last| last.sequence.plus(1));
-        assert_eq!(record.sequence, expected, "places in the order have no gap");
+        assert_eq!(record.sequence, expected, "log positions have no gap");
         effects.records.push(record);
     }
     let mut is_consumed = is_consumed.into_iter();

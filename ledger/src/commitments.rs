@@ -52,7 +52,7 @@ impl Commitments {
     ///
     /// # Panics
     /// If `log_time` is before that of the last batch: callers pass the largest log time so far.
-    #[must_use = "full tiles are not kept here"]
+    #[must_use = "the caller must store completed tiles"]
     pub fn advance(&mut self, effects: &BatchEffects, log_time: LogTime, epoch: u64) -> Vec<(TileId, Vec<u8>)> {
         let tiles = self.log.append_all(&effects.leaves);
         for consumed in effects.consumed.iter().filter(|consumed| !consumed.born_in_batch) {

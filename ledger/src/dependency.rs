@@ -207,7 +207,7 @@ impl<'a> Histories<'a> {
         if place == found.len() {
             found.push((output, LastAccesses::default()));
         }
-        &mut found.get_mut(place).expect("the table holds places in the list").1
+        &mut found.get_mut(place).expect("the table holds indices into the list").1
     }
 }
 

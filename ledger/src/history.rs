@@ -145,7 +145,7 @@ mod tests {
             advance(&mut history, batch, keep_ms, VALIDITY);
             let kept = batch * 100 - history.beginning().log_time.unix_millis();
             let keep = keep_ms.unwrap_or(u64::MAX);
-            assert!(history.beginning() == Mark::BEGINNING || kept >= keep, "{batch}: {kept} ms are kept");
+            assert!(history.beginning() == Mark::BEGINNING || kept >= keep, "{batch}: {kept} ms are retained");
             // Allow one interval between marks (1/32 of the period), plus three batches.
             let keep = keep.max(VALIDITY);
             assert!(kept <= keep.saturating_add(keep / MARKS_PER_PERIOD).saturating_add(300), "{batch}: {kept} ms");

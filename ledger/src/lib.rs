@@ -31,7 +31,7 @@ pub mod change;
 pub mod history;
 #[doc(hidden)]
 pub mod coverage;
-pub mod memory;
+pub mod reference_retention;
 pub mod effects;
 pub mod event;
 pub mod dependency;
@@ -48,7 +48,7 @@ pub mod description;
 pub mod batch;
 pub mod books;
 mod audience;
-pub mod pass;
+pub mod read_credential;
 pub mod policy;
 
 pub use asset::{AssetType, Symbol};
@@ -59,8 +59,8 @@ pub use identifier::{AtomicGroupId, BundleDigest, ClusterId, Hash, NoteId, Outpu
 pub use limits::Limits;
 pub use note::{AssetDescription, Note, ReferenceTarget, SettlementReference};
 pub use outcome::{OutcomeRecord, RecordedOutcome};
-pub use pass::{Pass, UnsignedPass};
 pub use quantity::{LogTime, Quantity, Sequence};
+pub use read_credential::{Pass, UnsignedPass};
 pub use receipt::Receipt;
 pub use rejection::Rejection;
 pub use terms::{Leg, Terms};

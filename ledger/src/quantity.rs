@@ -85,7 +85,7 @@ impl Sequence {
     /// Panics on overflow, which would take 2^64 transactions.
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
-        Self(self.0.checked_add(count).expect("the order never holds 2^64 transactions"))
+        Self(self.0.checked_add(count).expect("the log never holds 2^64 transactions"))
     }
 }
 

@@ -1,20 +1,20 @@
 //! The node's protocol-independent API. The gRPC and HTTP servers only translate requests and responses.
 //!
 //! An [`Api`] is created before its replica and reports that the node is starting. Servers can therefore listen
-//! immediately, and other nodes can see that this node is starting ([`crate::greeting`]).
+//! immediately, and other nodes can see that this node is starting ([`crate::handshake`]).
 //!
 //! Every request has a deadline. Failures are numbered [`Problem`]s. The result of a transaction is an outcome, never a problem.
 
 pub mod admin;
 pub mod backup;
-pub mod checkup;
+pub mod diagnostics;
 pub mod governance;
 pub mod proofs;
 pub mod reader;
 pub mod reads;
 mod policies;
 mod references;
-mod books;
+mod reconciliation;
 pub mod status;
 pub mod submit;
 pub mod updates;
@@ -23,8 +23,8 @@ pub mod upgrade;
 mod conditions;
 mod faults;
 mod formation;
-mod greeting;
-mod hold;
+mod handshake;
+mod restore_hold;
 mod integrity;
 mod privacy;
 mod pauses;
@@ -33,7 +33,7 @@ pub(crate) mod proof_health;
 mod coverage;
 mod rates;
 mod streams;
-mod turns;
+mod fair_queue;
 mod visible;
 
 use std::fmt;
@@ -57,14 +57,14 @@ use tonic::transport::Channel;
 
 use crate::access::ExpectedRole;
 use crate::gateway::GatewayOptions;
-use crate::intake::Intake;
 use crate::integrity::Integrity;
+use crate::message_limits::Intake;
 use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
+use fair_queue::Turns;
 use progress::Outage;
 use rates::Rates;
 use reader::VerifiedCredentials;
-use turns::Turns;
 use updates::{RecentUpdates, SharedFeed};
 
 pub(crate) use rates::RateMetrics;
@@ -144,8 +144,8 @@ struct ApiInner {
     turns: Turns,
     /// Allows one backup at a time, because each keeps a snapshot on disk.
     backups: Arc<Semaphore>,
-    backup_reports: checkup::BackupReports,
-    prover_reports: checkup::ProverReports,
+    backup_reports: diagnostics::BackupReports,
+    prover_reports: diagnostics::ProverReports,
 }
 
 impl fmt::Debug for Api {
@@ -180,8 +180,8 @@ impl Api {
             rates: Rates::new(gateway.client_rate),
             turns: Turns::new(gateway),
             backups: Arc::new(Semaphore::new(1)),
-            backup_reports: checkup::BackupReports::default(),
-            prover_reports: checkup::ProverReports::default(),
+            backup_reports: diagnostics::BackupReports::default(),
+            prover_reports: diagnostics::ProverReports::default(),
         }))
     }
 
@@ -200,7 +200,7 @@ impl Api {
     /// # Panics
     /// If called twice.
     pub fn ask_members_through(&self, source: MemberStatusSource) {
-        assert!(self.0.member_status.set(source).is_ok(), "a node has one way to its members");
+        assert!(self.0.member_status.set(source).is_ok(), "the member status source is set only once");
     }
 
     /// Marks the node as stopping, so that new requests are refused.

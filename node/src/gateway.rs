@@ -14,7 +14,7 @@
 mod bundler;
 mod delivery;
 mod forward;
-mod pace;
+mod linger;
 mod traced;
 mod unauthorised;
 mod waiting;
@@ -43,7 +43,7 @@ use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
 use bundler::InFlight;
-use pace::Pace;
+use linger::Pace;
 use window::Window;
 
 pub use delivery::Deliveries;

@@ -29,7 +29,7 @@ use tower::util::MapRequestLayer;
 
 use crate::api::Api;
 use crate::api::status::Health;
-use crate::intake::REQUEST_BYTES_MAX;
+use crate::message_limits::REQUEST_BYTES_MAX;
 use crate::network::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, InternalServer, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES,
 };

@@ -6,16 +6,16 @@
 //! Deliberately absent: the rules of the ledger (crate `ledger`) and the consensus protocol (crate `sequencer`).
 
 pub mod transaction_metrics;
-pub mod machine;
-mod marked;
-pub mod greeting;
+pub mod state_machine;
+mod message_prefix;
+pub mod handshake;
 pub mod peers;
 pub mod round_trips;
-pub mod paths;
+pub mod connectivity;
 pub mod clocks;
 pub mod gateway;
 pub mod heads;
-mod vouching;
+mod state_transfer;
 pub mod integrity;
 pub mod restore_guard;
 mod leadership;
@@ -24,7 +24,7 @@ pub mod replica;
 mod access;
 pub mod network;
 pub mod api;
-pub mod intake;
+pub mod message_limits;
 pub mod grpc;
 pub mod metrics;
 pub mod http;
@@ -34,4 +34,4 @@ mod data_dir;
 pub mod roles;
 pub mod backup;
 
-pub use vouching::GOVERNED_QUESTION;
+pub use state_transfer::GOVERNED_QUESTION;

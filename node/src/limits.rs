@@ -7,7 +7,7 @@ use ledger::note::{ASSET_NAME_BYTES_MAX, DECIMALS_MAX, NOTES_MAX, REFERENCE_BYTE
 use ledger::policy::SIGNATURES_MAX;
 use service::{connections, http};
 
-use crate::{api, grpc, intake};
+use crate::{api, grpc, message_limits};
 use LimitValue::{Bytes, Count, Time};
 
 /// One limit, with its description.
@@ -98,11 +98,15 @@ pub fn of_transactions() -> Vec<Limit> {
 #[must_use]
 pub fn of_requests() -> Vec<Limit> {
     vec![
-        Limit { name: "request_bytes_max", value: Bytes(intake::REQUEST_BYTES_MAX), meaning: "Request size" },
-        Limit { name: "request_ms_max", value: Time(intake::MESSAGE_TIMEOUT), meaning: "Time to send a request" },
+        Limit { name: "request_bytes_max", value: Bytes(message_limits::REQUEST_BYTES_MAX), meaning: "Request size" },
+        Limit {
+            name: "request_ms_max",
+            value: Time(message_limits::MESSAGE_TIMEOUT),
+            meaning: "Time to send a request",
+        },
         Limit {
             name: "incomplete_bytes_max",
-            value: Bytes(intake::INCOMPLETE_BYTES_MAX),
+            value: Bytes(message_limits::INCOMPLETE_BYTES_MAX),
             meaning: "Total size of partially received requests",
         },
         Limit {

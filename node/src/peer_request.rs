@@ -8,13 +8,13 @@ use bytes::Bytes;
 use seams::Method;
 use sequencer::NodeId;
 
+use crate::connectivity::{self, PathRequest};
 use crate::integrity::{SURVEY, SurveyRequest};
 use crate::leadership::{OFFER, PROGRESS, ProgressRequest, TRIAL_DATA};
 use crate::network::TrafficClass;
-use crate::paths::{self, PathRequest};
 use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
 use crate::restore_guard::LINEAGE;
-use crate::vouching::{GOVERNED_QUESTION, STATE_TRANSFER, VouchRequest};
+use crate::state_transfer::{GOVERNED_QUESTION, STATE_TRANSFER, VouchRequest};
 
 /// A decoded request. A content of `None` means that the kind is known but its content is not understood.
 #[derive(Debug)]
@@ -68,8 +68,8 @@ impl PeerRequest {
     }
 
     fn decode_marked(body: &[u8]) -> Self {
-        if paths::MARK.begins(body) {
-            Self::Paths(paths::MARK.decode(body))
+        if connectivity::MARK.begins(body) {
+            Self::Paths(connectivity::MARK.decode(body))
         } else if STATE_TRANSFER.begins(body) {
             Self::StateTransfer(STATE_TRANSFER.decode(body))
         } else if SURVEY.begins(body) {

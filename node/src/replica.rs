@@ -23,16 +23,16 @@ use tokio::time::Instant;
 use validator::{ValidatorPool, ValidatorService};
 
 use crate::clocks::{ClockLeap, Clocks};
+use crate::connectivity::Paths;
 use crate::gateway::{self, Gateway, GatewayDependencies};
 use crate::heads::{HeadDifference, Heads};
 use crate::integrity::Integrity;
 use crate::leadership::{Demotion, TransferHistory};
 use crate::network::LinkActivity;
-use crate::paths::Paths;
 use crate::peers::Peers;
 use crate::restore_guard::RestoreObstacle;
 use crate::round_trips::RoundTrips;
-use crate::vouching::{Fetcher, Vouching};
+use crate::state_transfer::{Fetcher, Vouching};
 
 pub use self::reads::{Freshness, FreshnessFault};
 pub use self::start::{ReplicaDependencies, ReplicaFault, ReplicaOptions};

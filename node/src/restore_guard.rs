@@ -18,8 +18,8 @@ use sequencer::NodeId;
 use state::Incarnation;
 use tokio::time::{Instant, sleep};
 
-use crate::greeting::{GREETING_TIMEOUT, Greeting, StartupStage};
-use crate::marked::Mark;
+use crate::handshake::{GREETING_TIMEOUT, Greeting, StartupStage};
+use crate::message_prefix::Mark;
 use crate::peers::Peers;
 
 /// The entire lineage request, and the prefix of its response. The request has no envelope, because another cluster

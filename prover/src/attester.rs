@@ -27,7 +27,7 @@ mod metrics;
 mod files;
 mod gaps;
 mod heads;
-mod judge;
+mod batch_checker;
 mod run;
 mod session;
 mod workers;
@@ -204,7 +204,7 @@ impl Attester {
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
         let nodes: Vec<NodeClient> = dependencies.nodes.iter().zip(all.each(NODE_TIMEOUT)).map(node).collect();
         let shared = Arc::new(ProverState::default());
-        let jobs = judge::start(&options, &dependencies, files.clone(), Arc::clone(&shared))
+        let jobs = batch_checker::start(&options, &dependencies, files.clone(), Arc::clone(&shared))
             .map_err(io("starting the prover's thread"))?;
         let (stop, stopped) = watch::channel(false);
         let following = session::follow(options, all, nodes.clone(), dependencies, jobs, Arc::clone(&shared), stopped);

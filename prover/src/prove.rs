@@ -336,12 +336,12 @@ fn count(length: usize) -> u64 {
 mod tests {
     use super::*;
     use testing::fixture;
-    use testing::scene::{Scene, lies};
+    use testing::sample_history::{Scene, forgeries};
 
     /// Returns forged chunks, and a prover whose cache wrongly contains their patterns as proved.
     fn tampered(audit_every: u64) -> (Vec<Chunk>, Prover) {
         let scene = Scene::new();
-        let lie = lies().into_iter().find(|lie| lie.name == "both spenders of one output committed");
+        let lie = forgeries().into_iter().find(|lie| lie.name == "both spenders of one output committed");
         let chunks = lie.map(|lie| (lie.tell)(&scene)).unwrap_or_default();
         let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
         for chunk in &chunks {
@@ -382,7 +382,7 @@ mod tests {
         let found = chunks.iter().map(|chunk| prover.judge_by_solver(chunk, false).verdict);
         let found = found.into_iter().find(|verdict| !verdict.is_proved());
         assert!(matches!(found, Some(Verdict::Refuted(_))), "{found:?}");
-        assert!(prover.cache.is_empty(), "what was kept is not believed any more");
+        assert!(prover.cache.is_empty(), "a failed audit clears the cache");
     }
 
     #[test]

@@ -119,7 +119,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_log_after_a_snapshot_is_kept_until_its_receiver_has_caught_up() {
         let transfers = Transfers::default();
-        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 500, "nobody waits for anything");
+        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 500, "no transfer is running");
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
         assert_eq!(transfers.purge_limit(500, &matched(0), 0), 100);
         assert_eq!(transfers.purge_limit(90, &matched(0), 0), 90, "it would not have been purged further anyway");

@@ -174,7 +174,7 @@ fn check_slice(
     for submission in &decoded {
         match submission {
             Decoded::Whole(_) => {
-                let members = checked.next().expect("the check answers for every submission");
+                let members = checked.next().expect("the check returns verdicts for every submission");
                 verdicts.extend(members.into_iter().map(|verdict| verdict.map(|_| ())));
             }
             Decoded::Broken(decodes) => verdicts.extend(broken_verdicts(decodes)),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{CheckResults, Property};
-use crate::dice::lock;
+use crate::rng::lock;
 
 /// The round-trip time that the default Raft timers allow for. The timers and the bounds grow in proportion beyond it.
 const DEFAULT_RTT: Duration = Duration::from_millis(100);

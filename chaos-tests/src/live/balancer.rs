@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::dice::lock;
+use crate::rng::lock;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of the readiness probe in the Helm chart.

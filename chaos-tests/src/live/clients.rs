@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::check::availability::MonitoredClient;
 use crate::check::coverage::CommitActivity;
 use crate::check::{CheckResults, Property};
-use crate::dice::{Dice, lock};
 use crate::history::{ClientCall, Journal, Level, ReadResult, ReportedOutcome, Ticket};
 use crate::recording::SubmissionJournal;
+use crate::rng::{Dice, lock};
 use crate::workload::{TradeKind, WorkloadMarket, decoded, signed};
 
 /// Deadline of a client's call.

@@ -10,7 +10,7 @@ use std::process::Command;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Size of a node's file system; its image is sparse.
 const IMAGE_BYTES: u64 = 8 * 1024 * 1024 * 1024;

@@ -25,10 +25,10 @@ use super::cluster::CLUSTER;
 use super::read_back::STREAM_TIMEOUT;
 use crate::check::sdk::{self, SettlementLog};
 use crate::check::{CheckResults, Property};
-use crate::dice::lock;
 use crate::history::sdk::{SdkCall, SdkResult};
 use crate::history::{ClientCall, Operation};
 use crate::report::{DriverReport, FaultSpan};
+use crate::rng::lock;
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SdkApplications};
 
 /// The client id under which the drivers' transactions are recorded.

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::name_servers::NameServers;
 use super::network::{LinkEnd, LiveNetwork, ProcessAddresses};
-use crate::dice::Dice;
 use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
+use crate::rng::Dice;
 
 /// Bytes read from a connection at once.
 const CHUNK_BYTES: usize = 64 * 1024;

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 
 use super::disk;
 use super::network::{LinkEnd, NAME_SERVERS};
-use crate::dice::lock;
+use crate::rng::lock;
 
 const DNS_PORT: u16 = 53;
 /// The maximum size of a DNS message over UDP. This and the following constants are from RFC 1035, section 4.

@@ -25,8 +25,8 @@ use super::links::{LinkConditions, Links};
 use super::name;
 use crate::check::availability::{AvailabilityMonitor, AvailabilityWindow};
 use crate::check::{CheckResults, Property};
-use crate::dice::{Dice, lock};
 use crate::report::FaultSpan;
+use crate::rng::{Dice, lock};
 
 pub(super) use disks::syncs_can_fail;
 

@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout};
 use super::cluster::CLUSTER;
 use super::read_back::STREAM_TIMEOUT;
 use crate::check::{CheckResults, OrderedBatch, policies};
-use crate::dice::Dice;
 use crate::history::{Operation, to_json_lines};
+use crate::rng::Dice;
 use crate::workload::policies::{PolicyEnvironment, PolicyWorkload};
 
 pub(super) async fn start(access: &Access, dice: Dice, began: Instant) -> anyhow::Result<PolicyWorkload> {

@@ -28,10 +28,10 @@ use super::workloads::{RunningWorkloads, write_histories};
 use super::{disk, name, policies, read_back};
 use crate::check::availability::AvailabilityMonitor;
 use crate::check::{CheckResults, Property, attestations, order, registers};
-use crate::dice::{Dice, lock};
 use crate::history::Operation;
 use crate::recording::RecordingNode;
 use crate::report::{FaultSpan, LiveReport, RunSettings};
+use crate::rng::{Dice, lock};
 use crate::workload::WorkloadMarket;
 use crate::workload::books::Bookkeeping;
 

@@ -17,9 +17,9 @@ use tokio::time::{sleep, timeout};
 
 use super::clients::{ClientContext, DEADLINE};
 use crate::check::{CheckResults, Property, order};
-use crate::dice::lock;
 use crate::history::{ClientCall, Operation};
 use crate::recording::RecordingNode;
+use crate::rng::lock;
 use crate::workload::SwapTraders;
 
 /// The tested strategies; each has its own party. `naive` is missing, because it is expected to lose races.
@@ -265,7 +265,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::dice::Dice;
+    use crate::rng::Dice;
     use crate::workload::WorkloadMarket;
 
     #[tokio::test]

@@ -13,8 +13,8 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::clients::ClientContext;
-use crate::dice::lock;
 use crate::report::{NodePoint, NodeTrack};
+use crate::rng::lock;
 
 /// Time between two polls.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -23,9 +23,9 @@ use crate::sim::access::SimNodeApi;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
-use crate::sim::intruder::Intruder;
 use crate::sim::network::SimNetwork;
 use crate::sim::recorder::{Recorder, reported};
+use crate::sim::unknown_peer::Intruder;
 use crate::sim::world::Simulation;
 use crate::workload::{TradeKind, WorkloadMarket, decoded};
 

@@ -24,19 +24,19 @@ use seams::{Address, TaskGroup};
 use sequencer::{NodeId, RaftRole};
 use state::FlushSize;
 
-use crate::dice::lock;
 use crate::history::Ticket;
+use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
+use crate::sim::byzantine::ValidatorLie;
 use crate::sim::clock::NodeClock;
 use crate::sim::delay::ResponseDelay;
 use crate::sim::disk::SimDisk;
+use crate::sim::foreign_nodes::Strays;
 use crate::sim::governors::{Appointment, Governors};
-use crate::sim::liars::ValidatorLie;
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::recorder::Recorder;
-use crate::sim::strays::Strays;
-use crate::sim::thief::StolenKey;
+use crate::sim::stolen_keys::StolenKey;
 use crate::sim::world::Simulation;
 use crate::workload::decoded;
 

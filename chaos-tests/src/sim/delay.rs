@@ -8,7 +8,7 @@ use bytes::Bytes;
 use seams::{BoxFuture, CallError, Duplex, Method, Service};
 use tokio::time::sleep;
 
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::world::Simulation;
 
 /// The range from which the delay of each response is drawn. Clones share the range.

@@ -16,7 +16,7 @@ mod books;
 mod venue;
 mod connection;
 mod hosts;
-mod answers;
+mod responses;
 mod callers;
 mod files;
 mod readers;

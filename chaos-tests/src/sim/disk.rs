@@ -20,7 +20,7 @@ pub use corruption::{CorruptFile, Corruption};
 pub use kv::KvMedium;
 pub use log::LogMedium;
 
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -332,5 +332,5 @@ impl SimDisk {
 /// Draws how many of the unsynced writes survive.
 fn survivors(world: &Simulation, written: usize) -> usize {
     let written = u64::try_from(written).expect("counts fit in 64 bits");
-    usize::try_from(world.between(0..=written)).expect("not more than there were")
+    usize::try_from(world.between(0..=written)).expect("the result is at most the number of writes")
 }

@@ -10,7 +10,7 @@ use seams::Address;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 use crate::sim::options::SimulationOptions;

@@ -10,11 +10,11 @@ use ledger::protocol::Protocol;
 use ledger::signature::SigningKey;
 use sequencer::NodeId;
 
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
+use crate::sim::byzantine::ValidatorLie;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey};
-use crate::sim::liars::ValidatorLie;
 use crate::sim::options::SimulationOptions;
-use crate::sim::thief::StolenKey;
+use crate::sim::stolen_keys::StolenKey;
 
 /// Share of eligible seeds that have governors even if the options do not request them, in thousandths.
 const GOVERNED_PER_MILLE: u32 = 200;

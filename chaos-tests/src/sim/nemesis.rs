@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use self::sustained::WindowPlan;
 use crate::check::Property;
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use crate::sim::cluster::SimCluster;
 use crate::sim::disk::{DiskConditions, DiskPart, Moment};
 use crate::sim::fault::SimFault;

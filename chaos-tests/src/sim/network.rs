@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 pub(super) use self::identity::{NodeIdentity, Witnesses};
 use crate::check::Property;
-use crate::dice::lock;
 use crate::impairments::FlowDirection;
+use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// How long a connection attempt waits for a response.

@@ -14,7 +14,7 @@ use state::{BatchRecord, StateFault};
 use crate::check::governance::GovernanceModel;
 use crate::check::replay::OrderReplay;
 use crate::check::{OrderedBatch, Property, PropertyViolation};
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::recorder::Recorder;
 use crate::sim::world::{Simulation, TraceEvent};
 

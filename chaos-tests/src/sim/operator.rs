@@ -19,10 +19,10 @@ use seams::Address;
 use sequencer::{Applied, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 use crate::sim::cluster::SimCluster;
+use crate::sim::foreign_nodes::{Stray, StrayOptions};
 use crate::sim::network::{NodeIdentity, SimNetwork, Witnesses};
-use crate::sim::strays::{Stray, StrayOptions};
 use crate::sim::world::Simulation;
 
 /// How long a foreign node runs, in milliseconds. `MOVE_DOWNTIME_MILLIS` is how long a node is down for a move.

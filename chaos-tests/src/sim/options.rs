@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::sim::bugs::PlantedBug;
 use crate::sim::fault::SimFault;
-use crate::sim::thief::StolenKey;
+use crate::sim::stolen_keys::StolenKey;
 
 /// Default number of steps of a simulation.
 pub const STEPS: u32 = 32;

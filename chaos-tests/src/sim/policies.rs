@@ -11,9 +11,9 @@ use seams::Address;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{CheckResults, OrderedBatch, Property, policies};
-use crate::dice::lock;
 use crate::history::Operation;
 use crate::history::policies::PolicyHistory;
+use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{CLUSTER_NAME, SimCluster};

@@ -24,7 +24,7 @@ use seams::{Address, Clock};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::Property;
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;

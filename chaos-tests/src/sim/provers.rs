@@ -23,14 +23,14 @@ use tokio::time::{Instant, sleep};
 
 pub use self::setup::ProverSetup;
 use crate::check::{Property, attestations};
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::bugs::PlantedBug;
+use crate::sim::byzantine::LyingProver;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ProverBehaviour, ProverKey, SimCluster};
-use crate::sim::liars::LyingProver;
 use crate::sim::network::SimNetwork;
-use crate::sim::thief::{STOLEN_NODE, StolenKey};
+use crate::sim::stolen_keys::{STOLEN_NODE, StolenKey};
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// Time between two attestations.

@@ -11,8 +11,8 @@ use proto::convert::Decision;
 
 use crate::check::Property;
 use crate::check::order::contradiction;
-use crate::dice::lock;
 use crate::history::{ClientCall, Journal, Level, Operation, ReadResult, ReportedOutcome, Ticket};
+use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// All calls of all clients. Clones share the journal.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use relay::Topology;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 use crate::sim::options::SimulationOptions;
 
 /// The longest round trip that is drawn, which the default timers have to tolerate.

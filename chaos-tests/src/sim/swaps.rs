@@ -11,9 +11,9 @@ use proto::convert::{Answer, Decision};
 use seams::Address;
 
 use crate::check::{CheckResults, Property};
-use crate::dice::lock;
 use crate::history::{ClientCall, Ticket};
 use crate::recording::{RecordingNode, SubmissionJournal};
+use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;

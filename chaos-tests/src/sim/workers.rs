@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use seams::Compute;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The maximum delay of a speculative job. It is about as long as a commit, so that some jobs finish before their entry
 /// is applied and some afterwards.

@@ -15,7 +15,7 @@ use sequencer::NodeId;
 use tokio::time::Instant;
 
 use crate::check::{CheckResults, Property, PropertyViolation};
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 
 /// An event in the trace.
 #[derive(Debug)]
@@ -199,7 +199,7 @@ impl Simulation {
         let mut trace = lock(&self.0.trace);
         let EventTrace { hasher, text, events, printed, .. } = &mut *trace;
         let from = text.len();
-        writeln!(text, "{now:>10} {event}").expect("a text takes everything");
+        writeln!(text, "{now:>10} {event}").expect("writing to a string cannot fail");
         *events += 1;
         if *printed {
             eprint!("{}", text.get(from..).unwrap_or_default());

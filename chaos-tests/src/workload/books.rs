@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::check::{CheckResults, Property};
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use mirror::Mirror;
 use writers::{WriteKind, Writers};
 

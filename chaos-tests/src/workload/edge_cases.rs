@@ -9,7 +9,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, Leg, Limits, Party, Quantity, Rejection, Sequence, Terms};
 
 use crate::check::{Property, PropertyViolation};
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Any two of these amounts add up to more than a quantity can hold.
 const HUGE_AMOUNTS: [i128; 4] = [1 << 126, (1 << 126) + 1, i128::MAX - 1, i128::MAX];

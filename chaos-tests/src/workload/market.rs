@@ -17,8 +17,8 @@ use ledger::{
 
 use seams::Clock;
 
-use crate::dice::{Dice, lock};
 use crate::history::ReportedOutcome;
+use crate::rng::{Dice, lock};
 
 /// Number of parties that trade.
 const PARTIES: u64 = 6;

@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::check::{CheckResults, Property};
-use crate::dice::lock;
 use crate::history::policies::PolicyHistory;
+use crate::rng::lock;
 use accounts::Trader;
 pub(crate) use connection::{PolicyConnection, PolicyEnvironment};
 pub(crate) use owner::{Owner, OwnerStep};

@@ -24,8 +24,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{CheckResults, Property};
-use crate::dice::{Dice, lock};
 use crate::history::sdk::SdkCall;
+use crate::rng::{Dice, lock};
 pub(crate) use faults::ClientFault;
 pub(crate) use pool::{CALL_TIMEOUT, DriverEnvironment, RunningDriver, SPARE_HOST};
 use pool::{ClientPool, HOSTS, RETRY_PAUSE};

@@ -18,7 +18,7 @@ use ledger::{AssetType, Body, Leg, Party, Quantity, Sequence, SettlementReferenc
 use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property};
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use books::SwapBooks;
 use cheat::Cheat;
 

@@ -47,7 +47,7 @@ impl BugSearch {
     pub(crate) fn find(&self) -> Option<Detection> {
         assert!(
             !self.found_by.contains(&Property::Soundness),
-            "that a node stops may be an accident: say by what check"
+            "a node may stop for unrelated reasons, so name the check that must stop it"
         );
         (1..=self.seeds).find_map(|seed| {
             let report = (self.simulate)(seed);

@@ -1,6 +1,6 @@
 //! Tests the checks: each finds its own kind of error in a history that was correct before.
 
-mod scene;
+mod recorded_run;
 
 mod order;
 mod partial;

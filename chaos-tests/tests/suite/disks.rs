@@ -67,7 +67,7 @@ async fn a_failed_disk_accepts_nothing_until_its_node_restarts() {
     assert!(kv.sync().is_err() && log.read(0..9, 9).is_err());
     assert!(disk.conditions().has_failed());
     disk.conditions().fail_after(9);
-    assert!(disk.conditions().has_failed() && log.read(0..9, 9).is_err(), "it is dead already");
+    assert!(disk.conditions().has_failed() && log.read(0..9, 9).is_err(), "the disk has already failed");
     let (log, _) = disk.open();
     assert_eq!(log.bounds().unwrap(), Some((1, 1)));
     log.append(LogBatch::new().put(2, "two")).await.unwrap();
@@ -119,7 +119,7 @@ async fn only_reads_of_damaged_data_report_corruption() {
         assert_eq!(damaged(kv.scan(Table::Live, &[], &[], 2).map(drop)), !in_log);
         disk.cut_power();
         let (log, kv) = disk.open();
-        assert_eq!(damaged(log.read(1..9, 99).map(drop)), in_log, "it stays damaged");
+        assert_eq!(damaged(log.read(1..9, 99).map(drop)), in_log, "the corruption survives a restart");
         assert!(kv.sync().is_ok());
     }
 }

@@ -7,7 +7,7 @@ use chaos_tests::sim::fault::SimFault;
 use chaos_tests::{PlantedBug, SimulationOptions, simulate};
 
 use crate::bug_search::{BugSearch, find_bugs};
-use crate::planted_bugs::search_for;
+use crate::environment_bugs::search_for;
 
 /// The number of conditions that the seeds must cover: six edge cases and a slow prover.
 const CONDITIONS: usize = 7;

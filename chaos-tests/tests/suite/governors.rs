@@ -5,7 +5,7 @@ use std::time::Duration;
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
 use chaos_tests::sim::run::seeded_runtime;
-use chaos_tests::sim::thief::StolenKey::{self, Governor, Node, Operator, Prover, Validator};
+use chaos_tests::sim::stolen_keys::StolenKey::{self, Governor, Node, Operator, Prover, Validator};
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use ledger::governance::{GovernedChange, Quorum};
 use ledger::signature::SigningKey;

@@ -24,7 +24,7 @@ async fn cut_inbound_links_of_leader(seed: u64) {
     let market = WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity());
     let client = SimClient::new(1, &world, &network, &cluster, &history, &market, None);
     client.prepare(Instant::now() + Duration::from_secs(30)).await;
-    let deaf = cluster.leaders().into_iter().next().expect("somebody leads");
+    let deaf = cluster.leaders().into_iter().next().expect("there is a leader");
     for other in cluster.addresses().iter().chain([client.address()]) {
         network.cut(other, &cluster.address(deaf));
     }
@@ -32,6 +32,6 @@ async fn cut_inbound_links_of_leader(seed: u64) {
     assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: no prompt election");
     client.prepare(Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(world.findings().violations(), [], "seed {seed}");
-    assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: somebody else leads");
+    assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: another node leads");
     cluster.end();
 }

@@ -21,10 +21,10 @@ mod availability;
 mod first_election;
 mod scenarios;
 mod bug_search;
-mod planted_bugs;
+mod environment_bugs;
 mod samples;
 #[cfg(feature = "planted")]
-mod flaws;
+mod injected_bugs;
 
 /// The product's allocator, which is faster than the system's for thousands of simulated worlds.
 #[global_allocator]

@@ -2,14 +2,14 @@
 
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
-use chaos_tests::sim::thief::StolenKey;
+use chaos_tests::sim::stolen_keys::StolenKey;
 use chaos_tests::{PlantedBug, SimulationOptions, simulate};
 
 use crate::bug_search::find_bugs;
 use crate::day::day;
 use crate::desks::with_desks;
+use crate::environment_bugs::search_for;
 use crate::governors::calm;
-use crate::planted_bugs::search_for;
 use crate::privacy::private;
 use crate::simulation::simulate_many;
 use crate::swaps::with_swaps;

@@ -70,10 +70,7 @@ pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<Seed
     assert!(failed.is_empty(), "{} of {} seeds failed:\n{}", failed.len(), reports.len(), failed.join("\n"));
     let unjudged: Vec<u64> =
         reports.iter().filter(|report| report.unjudged.is_some()).map(|report| report.seed).collect();
-    assert!(
-        unjudged.len() <= 1 + reports.len() / 100,
-        "the order was not judged as a whole for seeds {unjudged:?}"
-    );
+    assert!(unjudged.len() <= 1 + reports.len() / 100, "the complete log was not checked for seeds {unjudged:?}");
     reports
 }
 

@@ -11,7 +11,7 @@ use node::backup::BackupFault;
 use object_store::{ObjectMeta, ObjectStore};
 use serde::{Deserialize, Serialize};
 
-use crate::seal::Seal;
+use crate::protection::Seal;
 use crate::store::{CONTACT_TIMEOUT, Objects, READER_RETRY_TIMEOUT, with_retries};
 use crate::{RepositoryFault, StorageSettings, store};
 

@@ -300,7 +300,7 @@ mod tests {
         assert!((499.0..501.0).contains(&latency.p50) && (3_498.0..3_504.0).contains(&latency.max), "{latency:?}");
         let by_second: Vec<u64> = meter.seconds().iter().map(|second| second.settlements).collect();
         assert_eq!(by_second, [5]);
-        assert_eq!(meter.settlements.load(Ordering::Relaxed), 14, "a live view sees all");
+        assert_eq!(meter.settlements.load(Ordering::Relaxed), 14, "the progress counter includes all settlements");
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,12 +17,12 @@ use relay::{Relay, Topology};
 use tls::Files;
 use tokio::time::{Instant, sleep};
 
+use crate::binaries;
 use crate::certificates::{Certificates, tls_flags};
 use crate::fault::{LocalFault, io};
 use crate::options::{ExtraArguments, LocalOptions};
 use crate::ports::ReservedPorts;
 use crate::process::{LocalProcess, spawn, stop_all};
-use crate::programs;
 use crate::quota::CpuQuota;
 use crate::status::{NodeView, status_of};
 
@@ -100,7 +100,7 @@ impl LocalCluster {
             None => std::env::temp_dir().join(format!("seriatim-{}", std::process::id())),
         };
         std::fs::create_dir_all(&directory).map_err(io("creating the cluster's directory"))?;
-        let program = programs::product().map_err(io("finding the binary to start"))?;
+        let program = binaries::product().map_err(io("finding the binary to start"))?;
         let mut cluster = Self::empty(directory, temporary, program);
         cluster.relay = relay;
         if options.tls {

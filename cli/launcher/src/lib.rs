@@ -5,7 +5,7 @@
 
 mod options;
 mod cluster;
-pub mod programs;
+pub mod binaries;
 mod ports;
 mod certificates;
 mod process;

@@ -115,7 +115,7 @@ enum AdminCommand {
             long,
             visible_alias = "timeout",
             value_name = "TIME",
-            value_parser = super::typed::duration,
+            value_parser = super::parsers::duration,
             default_value = "10min"
         )]
         patience: Duration,
@@ -373,7 +373,7 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
     }
     // Require a unit, because a bare number might be meant as days, and pruned history cannot be recovered.
     let time =
-        humantime::parse_duration(text.trim()).map_err(|fault| fault.to_string()).and_then(super::typed::bounded);
+        humantime::parse_duration(text.trim()).map_err(|fault| fault.to_string()).and_then(super::parsers::bounded);
     time.map(|time| Retention(Some(time)))
         .map_err(|why| format!("{why}: expected a duration such as 36h or 30days, or `everything`"))
 }
@@ -421,7 +421,7 @@ struct PublicKeys {
         long,
         visible_alias = "timeout",
         value_name = "TIME",
-        value_parser = super::typed::duration,
+        value_parser = super::parsers::duration,
         default_value = "0s"
     )]
     patience: Duration,

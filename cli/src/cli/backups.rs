@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
 use super::text::{columns, size};
-use super::{progress, typed};
+use super::{parsers, progress};
 use remote::RemoteNode;
 use reporting::Reporter;
 
@@ -123,7 +123,7 @@ pub(super) struct BackupsRunArguments {
 /// Parses a duration of at least one second. A unit is required, so that `--keep 30` is not read as seconds when days
 /// were meant.
 fn period(text: &str) -> Result<Duration, String> {
-    let period = typed::duration(text)?;
+    let period = parsers::duration(text)?;
     if !text.contains(char::is_alphabetic) || period < Duration::from_secs(1) {
         return Err("expected at least one second, with a unit, such as 10s, 6h or 30days".to_owned());
     }

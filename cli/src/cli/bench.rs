@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::output;
-use crate::laboratory::{self, LaboratoryArguments};
+use crate::harness::{self, LaboratoryArguments};
 
 // Options for writing a benchmark report. This is not a doc comment, because clap would use that as the command's
 // description.
@@ -88,6 +88,6 @@ pub(crate) async fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
         | BenchCommand::Endurance(_)
         | BenchCommand::Compare(_)
         | BenchCommand::Prove(_)
-        | BenchCommand::Micro(_) => laboratory::run_there(),
+        | BenchCommand::Micro(_) => harness::run_there(),
     }
 }

@@ -6,7 +6,7 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 
 use super::command_tree;
-use crate::laboratory;
+use crate::harness;
 
 /// Print the completion script for a shell.
 #[derive(Debug, Args)]
@@ -30,9 +30,9 @@ impl CompletionsArguments {
 }
 
 pub(crate) fn run(arguments: &CompletionsArguments) -> anyhow::Result<ExitCode> {
-    if laboratory::is_here() {
+    if harness::is_here() {
         // Delegate to the test harness, which also knows the options of its own commands.
-        return laboratory::run_there();
+        return harness::run_there();
     }
     arguments.print(command_tree());
     Ok(ExitCode::SUCCESS)

@@ -19,7 +19,7 @@ use client::{Access, Client};
 use launcher::{LocalCluster, LocalOptions, healthy_validators};
 use tokio::time::sleep;
 
-use super::{fresh_run, output, progress, typed, view};
+use super::{fresh_run, output, parsers, progress, view};
 
 /// Run a cluster under load, kill its leader, and prove that nothing was lost
 ///
@@ -42,7 +42,7 @@ pub(crate) struct DemoArguments {
     #[command(subcommand)]
     other: Option<OtherDemo>,
     /// How long to run settlements, in seconds
-    #[arg(long, default_value_t = 20, value_parser = typed::seconds(4..=86_400))]
+    #[arg(long, default_value_t = 20, value_parser = parsers::seconds(4..=86_400))]
     seconds: u64,
     /// Number of voting nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
@@ -161,7 +161,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
 
 /// Suggests commands to try next, with the binary's path as the user typed it.
 fn print_next() {
-    let program = std::env::args().next().unwrap_or_else(|| launcher::programs::PRODUCT.to_owned());
+    let program = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT.to_owned());
     super::bench::warn_of_quick_build();
     println!("\nTry next:");
     for (command, what) in [

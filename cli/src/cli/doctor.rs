@@ -57,7 +57,7 @@ pub(super) struct DoctorArguments {
     #[arg(long, value_enum, value_name = "CHECK", value_delimiter = ',')]
     accept: Vec<Check>,
     /// Repeat the checks until they pass, for at most this long
-    #[arg(long, value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
+    #[arg(long, value_name = "TIME", value_parser = super::parsers::duration, default_value = "0s")]
     timeout: Duration,
     /// Print JSON instead of text
     #[arg(long)]

@@ -18,7 +18,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use super::typed;
+use super::parsers;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command retries if no node can be reached: enough for a node to restart.
@@ -114,7 +114,7 @@ pub(crate) struct Endpoints {
     #[arg(
         long = "endpoint",
         alias = "endpoints",
-        value_parser = typed::address,
+        value_parser = parsers::address,
         env = "SERIATIM_ENDPOINTS",
         value_name = "HOST:PORT",
         value_delimiter = ',',

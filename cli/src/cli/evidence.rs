@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use checker::archive::RECENT_ROWS;
-use checker::{Replay, copy};
+use checker::{Replay, checkpoint};
 use ledger::ClusterId;
 use ledger::batch::BatchRecord;
 
@@ -97,7 +97,7 @@ pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::R
 /// Reads a checkpoint.
 pub(crate) fn read_replay(checkpoint: impl Read, cluster: ClusterId) -> anyhow::Result<Replay> {
     let (archive, seed) = scratch()?;
-    Ok(copy::read(checkpoint, &*archive)?.replay(cluster, seed, archive, RECENT_ROWS)?)
+    Ok(checkpoint::read(checkpoint, &*archive)?.replay(cluster, seed, archive, RECENT_ROWS)?)
 }
 
 /// A new replay's disk storage and hash seed.
@@ -111,9 +111,9 @@ pub(crate) fn save_replay(file: &Path, replay: &Replay) -> anyhow::Result<()> {
     // Replace a regular file atomically, so that the old checkpoint survives a failure. Write directly to a pipe or a
     // symbolic link.
     let saved = if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        File::create(file).and_then(|out| copy::write(replay, out))
+        File::create(file).and_then(|out| checkpoint::write(replay, out))
     } else {
-        seams::files::replace_by(file, 0o666, |out| copy::write(replay, out))
+        seams::files::replace_by(file, 0o666, |out| checkpoint::write(replay, out))
     };
     saved.with_context(|| file.display().to_string())
 }

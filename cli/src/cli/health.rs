@@ -39,7 +39,7 @@ pub(crate) struct HealthArguments {
     #[arg(long, env = "SERIATIM_HTTP_LISTEN", value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     /// Repeat the check until it succeeds, for at most this long; useful after a restart
-    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::typed::duration, default_value = "0s")]
+    #[arg(long, visible_alias = "timeout", value_name = "TIME", value_parser = super::parsers::duration, default_value = "0s")]
     within: Duration,
     #[command(flatten)]
     tls: TlsArgs,

@@ -70,7 +70,7 @@ pub(super) struct InitArguments {
     #[arg(long, conflicts_with = "DeploymentOptions")]
     finish: bool,
     /// With --finish: how long to wait for the cluster [default: 5min]
-    #[arg(long, value_name = "TIME", value_parser = super::typed::duration, requires = "finish")]
+    #[arg(long, value_name = "TIME", value_parser = super::parsers::duration, requires = "finish")]
     timeout: Option<Duration>,
     /// Rebuild a lost directory from DIRECTORY/offline and the running cluster
     #[arg(long, conflicts_with = "finish")]

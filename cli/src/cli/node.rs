@@ -11,7 +11,7 @@ use clap::Args;
 use service::telemetry::print_exit_message;
 
 use super::role::{self, RoleArgs};
-use crate::laboratory;
+use crate::harness;
 
 /// Exit code of a node that stopped because of a fatal error (EX_SOFTWARE of sysexits.h).
 const EXIT_FATAL: i32 = 70;
@@ -46,7 +46,7 @@ impl NodeArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         match self.config()? {
             None => Ok(ExitCode::SUCCESS),
-            Some(config) if config.cost_model.is_some() => laboratory::run_there(),
+            Some(config) if config.cost_model.is_some() => harness::run_there(),
             Some(config) => self.serve(config, None).await,
         }
     }

@@ -172,9 +172,9 @@ async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> any
         );
     }
     let earlier = earlier?;
-    let (record, lies) = client.compared_next_batch(&replay).await?;
+    let (record, discrepancies) = client.compared_next_batch(&replay).await?;
     progress(batch, batch);
-    earlier.iter().chain(&lies).for_each(|lie| eprintln!("warning: {lie}"));
+    earlier.iter().chain(&discrepancies).for_each(|lie| eprintln!("warning: {lie}"));
     Ok((record, replay))
 }
 

@@ -65,7 +65,7 @@ pub(crate) struct SupportArguments {
     #[arg(long, value_name = "FILE", default_value = "seriatim-support.tar.gz")]
     out: PathBuf,
     /// HTTP address of a validator or prover, to include its metrics; repeat for several. Nodes are found automatically
-    #[arg(long, value_name = "HOST:PORT", value_parser = super::typed::address, value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT", value_parser = super::parsers::address, value_delimiter = ',')]
     http: Vec<String>,
     /// Settings file of a process; repeat for several
     #[arg(long, value_name = "FILE")]

@@ -10,7 +10,7 @@ mod history;
 mod proposals;
 mod key_names;
 mod address_book;
-mod questions;
+mod file_questions;
 mod settle;
 mod armor;
 mod swap;

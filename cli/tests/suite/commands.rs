@@ -4,7 +4,7 @@ use test_cluster::{cluster as support, provers};
 
 mod amounts;
 mod basics;
-mod first_day;
+mod getting_started;
 mod help;
 mod hsm;
 mod interrupts;
@@ -22,5 +22,5 @@ mod support_bundle;
 mod swaps;
 mod verdicts;
 mod wallet_keys;
-mod pasting;
+mod shell_safety;
 mod watch;

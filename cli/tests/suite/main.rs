@@ -7,6 +7,6 @@ mod probes;
 
 mod processes;
 mod commands;
-mod hardship;
+mod resilience;
 mod observability;
 mod runbooks;

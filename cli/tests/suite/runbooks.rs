@@ -2,7 +2,7 @@
 
 use test_cluster::clients;
 
-mod stage;
+mod runner;
 mod load;
 mod pace;
 mod settling;

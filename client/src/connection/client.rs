@@ -2,13 +2,13 @@
 //! safe.
 
 mod attempts;
-mod books;
+mod reconciliation;
 mod cluster;
 mod cosigned;
 mod events;
 mod fastest;
 mod observed;
-mod passes;
+mod read_credentials;
 mod policies;
 mod probes;
 mod proofs;
@@ -19,7 +19,7 @@ mod repeats;
 mod governance;
 mod signing;
 mod submit;
-mod witnesses;
+mod cross_check;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -46,17 +46,17 @@ use crate::transaction::outcome::Outcome;
 use crate::transaction::prepared::Prepared;
 
 use cluster::ClusterCache;
+pub use cross_check::{SecondOpinion, ServedBatch, Witnesses};
 use fastest::BackgroundSearch;
 pub(crate) use fastest::{FasterEndpoint, SEARCH_INTERVAL};
 use observed::ObservedHeads;
-use passes::Passes;
 use policies::PolicyCache;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
+use read_credentials::Passes;
 pub use reads::{ConsistencyProof, Watch};
 pub(crate) use repeats::OperationKeys;
 pub(crate) use submit::{definite, millis, only};
-pub use witnesses::{SecondOpinion, ServedBatch, Witnesses};
 
 /// The default deadline of a call.
 const DEADLINE: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@
 //! 1. The ledger in use never changes, except that it may gain its first incarnation.
 //! 2. An endpoint that supports probes receives no other call until it has shown that it serves that ledger.
 
-mod silence;
+mod failure_detector;
 mod survey;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::connection::api::LedgerApi;
 
-pub(crate) use silence::{AttemptFailure, SILENCE_TIMEOUT};
+pub(crate) use failure_detector::{AttemptFailure, SILENCE_TIMEOUT};
 pub(crate) use survey::mismatch_among;
 
 /// The time after which a probe is abandoned, so that a new probe can start.

@@ -1,7 +1,7 @@
 //! Decides whether a write repeats an earlier one. [`crate::settle`], the desk and the wallet share these rules, so that
 //! none of them pays again for a reference that another has used.
 
-use ledger::memory::ReferenceStatus;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::{EventKind, Leg, Party, SettlementEvent, SettlementReference};
 use proto::Problem;
 use proto::convert::Consistency;

@@ -8,7 +8,7 @@
 //! unchanged to the next node. A busy node stalls the pipeline, and callers then wait once the limit on open
 //! submissions is reached.
 
-mod flights;
+mod in_flight;
 mod pipeline;
 
 use std::future::Future;
@@ -24,7 +24,7 @@ use crate::connection::client::{Client, only};
 use crate::transaction::outcome::{Outcome, SignedSubmission};
 use crate::transaction::prepared::SignedTransaction;
 
-use flights::Flight;
+use in_flight::Flight;
 
 /// The limits of a [`Submitter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -30,7 +30,7 @@ mod funds;
 mod sizes;
 mod selection;
 mod attempt;
-mod loan;
+mod reservation;
 mod window;
 mod engine;
 mod intake;

@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use flaws::{Flaw, is_planted};
-use ledger::memory::ReferenceStatus;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::{AssetType, LogTime, Party, SettlementReference};
 use proto::convert::Balances;
 
 use super::connection::TIMEOUT_MAX;
 use super::lookups::SharedLookups;
+use super::reference_queue::Turns;
 use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
-use super::turns::Turns;
 use super::{Error, Ledger, lock, log_time};
 use crate::funding::strategy::{self, AssetScope, OpenFault, Refresh, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};

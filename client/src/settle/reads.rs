@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ledger::memory::ReferenceStatus;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::transaction::ReceivedTransaction;
 use ledger::view::LiveOutput;
 use ledger::{Body, Contract, LogTime, Party, SettlementEvent, TermsId, TransactionId};

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flaws::{Flaw, is_planted};
-use ledger::memory::ReferenceStatus;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::{LogTime, SettlementEvent, SettlementReference, TransactionId};
 use proto::ProblemKind;
 use proto::convert::Consistency;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{REATTEMPT_MIN, RESTORE_CHECK_INTERVAL, no_result};
-use super::turns::Turn;
+use super::reference_queue::Turn;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
 use crate::funding::strategy::{self, Request, RequestGuard};
 use crate::transaction::outcome::SignedSubmission;

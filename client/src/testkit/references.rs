@@ -1,6 +1,6 @@
 //! The references that a [`super::LocalLedger`] retains. As on a real node, they can outlast their batches.
 
-use ledger::memory::ReferenceStatus;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::{EventKind, Head, NoteId, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
 use proto::convert::Proposal;
 

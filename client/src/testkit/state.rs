@@ -17,11 +17,11 @@ use ledger::effects::Refund;
 use ledger::entry::CertifiedBundle;
 use ledger::history::KeptHistory;
 use ledger::identifier::BundleDigest;
-use ledger::memory::ForgottenReferences;
 use ledger::merkle::{MerkleLog, TileId, TileSource};
 use ledger::parallel::Serial;
 use ledger::policy::{AuthorizationFault, PolicyRecord, PolicyStatement};
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ForgottenReferences;
 use ledger::signature::SigningKey;
 use ledger::transaction::{Origin, ReceivedTransaction};
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
@@ -343,7 +343,8 @@ impl LocalLedgerState {
         bundle.push(head.size, members);
         let certified = self.certify(bundle.finish(), members.len());
         let validators = self.validators();
-        let admitted = AdmittedBundle::admit(&certified, &validators, &Limits::V1).expect("it was made by these rules");
+        let admitted = AdmittedBundle::admit(&certified, &validators, &Limits::V1)
+            .expect("the bundle was built and certified with the same limits and validators");
         let log_time = now.max(head.log_time);
         let context = BatchContext {
             next: head.size,

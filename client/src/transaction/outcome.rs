@@ -222,7 +222,7 @@ impl Unresolved {
     /// transaction.
     #[must_use]
     pub fn transaction(&self) -> TransactionId {
-        *self.ids.get(self.position()).expect("the constructor and the decoder make sure that it is there")
+        *self.ids.get(self.position()).expect("the constructor and the decoder ensure that the index is in range")
     }
 
     /// The transaction's expiry. It cannot commit at or after this log time.

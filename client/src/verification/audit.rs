@@ -414,14 +414,14 @@ impl Client {
             problems,
             ..audit
         };
-        let EvidenceReader { signatures, lies, client_ordered_transactions, .. } = reader;
+        let EvidenceReader { signatures, false_responses, client_ordered_transactions, .. } = reader;
         Ok(AuditReport {
             audit,
             replay,
             head,
             signatures,
             batches_attested_with_signatures: with_signatures,
-            lies,
+            lies: false_responses,
             superseded,
             unresolved,
             client_ordered_transactions,

@@ -145,7 +145,10 @@ impl LedgerApi for ScriptedNode {
         &self,
         request: wire::WatchEvidenceRequest,
     ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
-        assert!(self.streams.fetch_add(1, Ordering::SeqCst) < STREAMS_MAX, "it is asked again and again");
+        assert!(
+            self.streams.fetch_add(1, Ordering::SeqCst) < STREAMS_MAX,
+            "the audit opened too many evidence streams"
+        );
         let from = usize::try_from(request.from_batch).unwrap() - 1;
         let messages = self
             .records
@@ -248,7 +251,7 @@ async fn report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<AuditRepo
     };
     let client = builder.connect().unwrap();
     let audited = client.audit_report(&options, AuditStart::Genesis, |_, _| {});
-    tokio::time::timeout(Duration::from_secs(3_600), audited).await.expect("it ends")
+    tokio::time::timeout(Duration::from_secs(3_600), audited).await.expect("the audit terminates")
 }
 
 fn problem(audited: Result<Audit, AuditFault>) -> ProblemKind {

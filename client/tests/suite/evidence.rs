@@ -91,7 +91,7 @@ async fn a_rollback_is_found() {
     let newest = tracker.advance(&fixture.client).await.unwrap();
     let rolled_back = ClientFixture::funded().await;
     assert!(tracker.advance(&rolled_back.client).await.is_err());
-    assert_eq!(tracker.newest(), Some(&newest), "what was verified stays");
+    assert_eq!(tracker.newest(), Some(&newest), "the verified head is retained");
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ async fn newly_trusted_nodes_have_to_continue_the_verified_head() {
     let newest = tracker.advance(&fixture.client).await.unwrap();
     tracker.trust(TrustedNodes { keys: Vec::new(), ..trusted.clone() });
     assert!(matches!(tracker.advance(&fixture.client).await, Err(HeadFault::Untrusted(_))));
-    assert_eq!(tracker.newest(), Some(&newest), "what was verified stays");
+    assert_eq!(tracker.newest(), Some(&newest), "the verified head is retained");
     tracker.trust(trusted);
     assert!(tracker.advance(&ClientFixture::funded().await.client).await.is_err(), "a rollback");
     assert!(tracker.advance(&fixture.client).await.is_ok());

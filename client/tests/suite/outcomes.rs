@@ -38,7 +38,7 @@ impl OutcomeFixture {
     async fn unknown(&self) -> Unresolved {
         self.plan(&vec![Mishap::Hang; 50]);
         let Outcome::Unknown { token, .. } = self.client.submit(&self.issue().await).await else {
-            panic!("nobody answered")
+            panic!("expected an unknown outcome, because no node responds")
         };
         self.nodes.iter().for_each(|node| node.forget_plans());
         token
@@ -154,7 +154,7 @@ async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
     let fixture = fixture();
     fixture.plan(&vec![Mishap::LoseAnswer; 50]);
     let Outcome::Unknown { token, .. } = fixture.client.submit(&fixture.issue().await).await else {
-        panic!("it was answered")
+        panic!("expected an unknown outcome, because all responses are lost")
     };
     fixture.nodes.iter().for_each(|node| node.forget_plans());
     // the transaction committed although every response was lost

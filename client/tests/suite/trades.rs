@@ -182,7 +182,11 @@ async fn a_group_happens_whole_or_not_at_all() {
 
     let whole = group(vec![pay(3, usd, bob).await, pay(4, eur, alice).await], &limits).unwrap();
     let whole = sign(whole, [2, 3]);
-    assert_eq!(reason(&fixture.client.submit(&whole[0]).await), "GroupIncomplete", "a member alone is nothing");
+    assert_eq!(
+        reason(&fixture.client.submit(&whole[0]).await),
+        "GroupIncomplete",
+        "a member cannot commit without its group"
+    );
     let outcomes = fixture.client.submit_group(&whole).await;
     assert!(outcomes.iter().all(client::Outcome::is_committed), "{outcomes:?}");
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use borsh::{BorshDeserialize, BorshSerialize};
 use ledger::{Hash, Origin, OutputId, Sequence, TermsId, TransactionId};
 
-use crate::kept::ReplayedHistory;
+use crate::retention::ReplayedHistory;
 
 /// The rows (transactions, outputs and batches) that a replay gathers before it archives them: about 40 MB.
 pub const RECENT_ROWS: usize = 500_000;

@@ -110,7 +110,7 @@ impl Testimony {
 
 /// Returns the log positions at which a committed transaction's inputs were created and, for a command, the inputs
 /// themselves.
-#[expect(clippy::type_complexity, reason = "two parts of a line")]
+#[expect(clippy::type_complexity, reason = "two fields of `TransactionClaims`")]
 fn consumed<'a>(
     record: &OutcomeRecord,
     received: &ReceivedTransaction,

@@ -302,10 +302,6 @@ mod tests {
             places.into_iter().for_each(|place| stored.remove(place));
             assert_eq!((stored.len(), stored.parties.numbers.len(), stored.assets.numbers.len()), (0, 0, 0));
         }
-        assert_eq!(
-            (stored.parties.names.slots.len(), stored.assets.names.slots.len()),
-            (5, 4),
-            "places are used again"
-        );
+        assert_eq!((stored.parties.names.slots.len(), stored.assets.names.slots.len()), (5, 4), "slots are reused");
     }
 }

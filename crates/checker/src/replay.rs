@@ -6,7 +6,7 @@
 //! is the reason for the rejection. An atomic group takes effect entirely or not at all: the first member that fails
 //! rolls back the earlier members.
 
-mod pass;
+mod executor;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -23,14 +23,14 @@ use crate::collected::Collected;
 use crate::evidence::{Chunk, Entry, Fate};
 use crate::frontier::{Frontier, Standing};
 use crate::hashing::{NameHashing, NameMap};
-use crate::kept::ReplayedHistory;
 use crate::policies::{self, ReplayedPolicies};
 use crate::realtime::{self, Stamped};
+use crate::retention::ReplayedHistory;
 use crate::state::{History, Located, OutputKnowledge, ReplayState, Snapshot, SnapshotFault};
 use crate::verdict::{Counterexample, Finding, Invariant};
 use crate::{governed, rules, signatures};
 
-use pass::Pass;
+use executor::Pass;
 
 /// The result for a chunk that was accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -264,7 +264,7 @@ impl Replay {
         self.check_policies(chunk)?;
         let located = self.state.locate(&chunk.touched);
         self.check_prior_states(chunk, &located, &placed, log_after.is_some())?;
-        if chunk.entries.iter().any(pass::is_command) {
+        if chunk.entries.iter().any(executor::is_command) {
             self.state.collect_holdings();
         }
         let (unspent, settled) = Pass::over(chunk, &self.state)?.run()?;
@@ -570,6 +570,6 @@ fn with_involved_transactions(
     chunk: &Chunk,
     output: &crate::evidence::Touched,
 ) -> Counterexample {
-    let naming = chunk.entries.iter().filter(|entry| pass::names(entry, output));
+    let naming = chunk.entries.iter().filter(|entry| executor::names(entry, output));
     naming.fold(counterexample, |counterexample, entry| counterexample.naming(entry.id(), Some(entry.sequence)))
 }

@@ -19,8 +19,8 @@ use crate::contracts::{ContractSlot, Contracts};
 use crate::evidence::{Chunk, Fate, Touched};
 use crate::frontier::Frontier;
 use crate::hashing::{NameHashing, NameMap};
-use crate::kept::ReplayedHistory;
 use crate::policies::ReplayedPolicies;
+use crate::retention::ReplayedHistory;
 use crate::segments::Segments;
 
 pub use snapshot::{Snapshot, SnapshotFault};

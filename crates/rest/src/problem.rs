@@ -91,7 +91,7 @@ impl ProblemDetails {
     /// # Panics
     /// If `code` is not in the catalogue.
     pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
-        let entry = explain(code).expect("every number that the program uses is in the catalogue");
+        let entry = explain(code).expect("every error code that the binary uses is in the catalogue");
         Self {
             kind: format!("/v1/errors/{code}"),
             title: entry.meaning,

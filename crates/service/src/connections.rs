@@ -278,7 +278,7 @@ mod tests {
         // the third connection is closed while the server waits for the next one
         let mut excess = clients.pop().unwrap();
         let ended = tokio::select! {
-            _ = connections.accept() => panic!("one address has half of four"),
+            _ = connections.accept() => panic!("one address may use only two of the four connections"),
             read = excess.read_u8() => read,
         };
         assert!(ended.is_err());

@@ -192,7 +192,7 @@ mod tests {
         let verbose = directives("debug,h2=trace");
         assert!(!verbose.contains(&"info".to_owned()) && !verbose.contains(&"h2=warn".to_owned()), "{verbose:?}");
         for directive in ["debug", "h2=trace", "openraft=warn"] {
-            assert!(verbose.contains(&directive.to_owned()), "{verbose:?} lacks {directive}");
+            assert!(verbose.contains(&directive.to_owned()), "{verbose:?} is missing {directive}");
         }
         assert_eq!(directives("error"), ["error"], "a quiet global level replaces the default");
         assert_eq!(directives("off"), ["off"]);

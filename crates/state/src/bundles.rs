@@ -163,5 +163,5 @@ fn live_after(before: u64, effects: &BatchEffects) -> u64 {
     let added = before.checked_add(u64::try_from(created).expect("batches are small"));
     added
         .and_then(|sum| sum.checked_sub(u64::try_from(consumed).expect("batches are small")))
-        .expect("only live outputs are consumed")
+        .expect("only unspent outputs are consumed")
 }

@@ -16,7 +16,7 @@ use ledger::coverage::BatchSet;
 use ledger::protocol::Protocol;
 
 use super::attestations::{Admitted, ProverProgress};
-use super::remnants::FirstWhole;
+use super::retained_references::FirstWhole;
 use super::{CoreRow, LedgerState};
 
 /// The maximum number of deferred pruning steps, which covers eight retention periods. In a longer outage, neighbouring

@@ -14,7 +14,7 @@ use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{Hash, Head, Limits, TermsId};
 use storage::{DetachedTables, Table};
 
-use super::remnants::{FIRST_WHOLE, Remnants};
+use super::retained_references::{FIRST_WHOLE, Remnants};
 use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, prune, tables};
 
 /// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.

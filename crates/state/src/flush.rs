@@ -11,7 +11,7 @@ use seams::stages::Stage;
 use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 use super::overlay::Overlay;
-use super::remnants::Remnants;
+use super::retained_references::Remnants;
 use super::{
     DurableState, FlushSize, Flushed, LedgerState, OverlayMetrics, Sealed, StateFault, lock, percent, proposals, prune,
     tables,

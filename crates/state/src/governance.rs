@@ -18,8 +18,8 @@ use flaws::{Flaw, is_planted};
 use ledger::change::DecodedChange;
 use ledger::entry::{Configuration, ConfigurationChange};
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
-use ledger::memory::ReferenceMemory;
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceMemory;
 use ledger::setting::{ACKNOWLEDGED_GAPS_MAX, Setting};
 use storage::Table;
 

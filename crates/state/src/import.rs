@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table};
 
 use super::export::RowChunk;
-use super::remnants::{FIRST_WHOLE, FirstWhole};
+use super::retained_references::{FIRST_WHOLE, FirstWhole};
 use super::{LedgerState, StateFault, StatePart, codec, lock, parts, policies, tables};
 
 /// A state that is being received from another node. Dropping the import leaves the current state untouched.

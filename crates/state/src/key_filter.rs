@@ -258,7 +258,7 @@ mod tests {
         }
         journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
         let restarted = KeyFilter::of(&kv).unwrap();
-        assert_eq!(passed(&restarted, &absent), absent.len(), "it knows nothing yet");
+        assert_eq!(passed(&restarted, &absent), absent.len(), "no shard is built yet");
         restarted.build_some(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
         assert!((1_400..1_600).contains(&passed(&restarted, &absent)), "a waiting flush stops it after one shard");
         flush(&restarted, &kv, &[]);

@@ -24,12 +24,12 @@ mod first_use;
 mod flush;
 mod governance;
 mod history;
-mod hold;
+mod restore_hold;
 mod import;
 mod in_memory;
 mod inline;
 mod key_filter;
-mod live;
+mod unspent;
 mod overlay;
 mod owners;
 mod parts;
@@ -42,8 +42,8 @@ mod query;
 mod redo;
 mod references;
 mod registry;
-mod remnants;
-mod seal;
+mod retained_references;
+mod snapshot_point;
 mod spent;
 mod tables;
 mod verified;
@@ -62,9 +62,9 @@ use ledger::entry::{Configuration, ConfigurationChange, LogEntry, LogPayload};
 use ledger::governance::RestorePoint;
 use ledger::history::{KeptHistory, Mark};
 use ledger::identifier::append_canonical_bytes;
-use ledger::memory::ReferenceMemory;
 use ledger::parallel::Parallel;
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceMemory;
 use ledger::view::ViewFault;
 use ledger::{BundleDigest, Head, Limits, LogTime};
 use seams::meters::{Distribution, Durations};
@@ -85,7 +85,6 @@ pub use export::{ChunkEntry, ChunkList, StateCopy, StateHashes, part_hash};
 pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
-pub use hold::{HoldUpdate, RestoreHold};
 pub use import::StateImport;
 pub use key_filter::FILTER_BYTES_DEFAULT;
 use key_filter::KeyFilter;
@@ -97,8 +96,9 @@ pub use policies::{PolicyCheckpoint, PolicySummary};
 pub use prepared::PreparedBundle;
 pub use proposals::{OpenProposal, OpenProposals, PAGE_MAX as PROPOSALS_MAX};
 pub use registry::{DiskLineage, DiskRecord, Incarnation, Registry, RegistryUpdate, StaleDisk, Start};
-pub use seal::SEAL_ENTRY;
-use seal::Sealed;
+pub use restore_hold::{HoldUpdate, RestoreHold};
+pub use snapshot_point::SEAL_ENTRY;
+use snapshot_point::Sealed;
 use verified::VerifiedCertificates;
 
 /// Size at which a flush is due: whichever of these limits is reached first.
@@ -469,11 +469,14 @@ impl CoreRow {
         let before = self.history.beginning();
         self.history.advance_under(self.configuration.protocol, next, expired_by, self.configuration.keep_history_ms);
         let beginning = self.history.beginning();
-        assert!(beginning == before || beginning.expired_by <= log_time, "only expired transactions are forgotten");
+        assert!(beginning == before || beginning.expired_by <= log_time, "only expired transactions are pruned");
         if let Some(references) = &mut self.references {
             references.advance(next, &self.history);
         }
-        assert!(self.remembered_from().batch <= beginning.batch, "references are remembered as long as history");
+        assert!(
+            self.remembered_from().batch <= beginning.batch,
+            "references are retained at least as long as history"
+        );
         if beginning != before {
             self.defer_pruning(next.0);
         }

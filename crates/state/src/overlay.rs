@@ -18,12 +18,12 @@ use ledger::{AssetDescription, AssetType, Limits, LogTime, OutputId, Party, Sequ
 
 use super::codec::{self, OwnerKey, OwnerPrefix};
 use super::first_use::FirstUses;
-use super::live::LiveChange;
 use super::owners::{OwnerChanges, Owners};
 use super::policies::RecentPolicies;
 use super::proposed::{Proposed, terms_of};
 use super::query::{ReadKey, StoreReader};
 use super::spent::Spent;
+use super::unspent::LiveChange;
 use super::{BatchRecord, StateFault};
 
 /// Injected bugs that let a batch consume an output twice. Detecting them is left to the simulator's checks.

@@ -8,7 +8,7 @@ use foldhash::{HashMap, HashSet};
 use ledger::{OutputId, Party};
 
 use super::codec::OwnerKey;
-use super::live::LiveChange;
+use super::unspent::LiveChange;
 
 /// The changed rows of one holder: true if the output is unspent, false if it is in an older layer and was consumed.
 type OwnerRows = BTreeMap<OwnerKey, bool>;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use ledger::effects::Refund;
 use storage::{DetachedTables, StorageFault, Table};
 
-use super::remnants::FirstWhole;
-use super::{CoreRow, StateFault, codec, first_use, hold, proposals, prune, remnants, tables};
+use super::retained_references::FirstWhole;
+use super::{CoreRow, StateFault, codec, first_use, proposals, prune, restore_hold, retained_references, tables};
 
 /// The `Meta` keys of the log position and the prover progress, two fields that an export separates from the core row.
 pub(super) const POSITION: &[u8] = b"position";
@@ -77,9 +77,9 @@ impl StatePart {
     pub(super) fn of(table: Table, key: &[u8]) -> Option<Self> {
         Some(match table {
             Table::Meta => match key {
-                prune::FIRST_STORED | remnants::FIRST_WHOLE => return None,
+                prune::FIRST_STORED | retained_references::FIRST_WHOLE => return None,
                 _ if key.starts_with(SCRATCH) => return None,
-                POSITION | tables::REGISTRY | tables::RESTORED | hold::HOLD => Self::Cluster,
+                POSITION | tables::REGISTRY | tables::RESTORED | restore_hold::HOLD => Self::Cluster,
                 PROOFS | tables::EVIDENCE | tables::COVERAGE => Self::Proofs,
                 _ if proposals::owns(key) => Self::Proposals,
                 _ if first_use::owns(key) => Self::FirstUses,
@@ -116,7 +116,7 @@ pub(super) fn is_kept(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) ->
     }
     let is_kept = if codec::is_refund_key(key) {
         Refund::try_from_slice(value).ok().map(|refund| refund.sequence >= remembered.sequence)
-    } else if let Some(place) = remnants::place_of(key, value) {
+    } else if let Some(place) = retained_references::place_of(key, value) {
         Some(place >= remembered.sequence)
     } else {
         codec::read_transaction(value).map(|(place, _)| place >= beginning.sequence)

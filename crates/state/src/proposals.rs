@@ -23,11 +23,11 @@ use ledger::{Contract, Head, Limits, OutputId, Party, Sequence, Terms, TermsId};
 use storage::{KvChanges, KvStore, Table, WriteOptions};
 
 use super::codec;
-use super::live::LiveChange;
 use super::overlay::Overlay;
 use super::proposed::terms_of;
 use super::query::{ReadKey, read_all};
 use super::tables::{self, View};
+use super::unspent::LiveChange;
 use super::{BatchRecord, StateFault};
 
 /// The maximum number of proposals per page of results.

@@ -15,7 +15,7 @@ use ledger::merkle::{TILE_HEIGHT, TileId};
 use storage::{KvChanges, KvStore, RowExpiry, Table};
 
 use super::codec::{self, SpentKey};
-use super::remnants::{self, FirstWhole};
+use super::retained_references::{self, FirstWhole};
 use super::{StateFault, attestations};
 
 /// The `Meta` key of the batch from which release 0.1.0 resumes pruning after a downgrade.
@@ -72,7 +72,7 @@ pub(super) fn expire_before(
         if codec::is_refund_key(key) {
             return Refund::try_from_slice(value).is_ok_and(|refund| refund.sequence < remembered);
         }
-        match remnants::place_of(key, value) {
+        match retained_references::place_of(key, value) {
             Some(place) => place < remembered,
             None => codec::read_transaction(value).is_some_and(|(place, _)| place < sequence),
         }

@@ -1,13 +1,13 @@
 //! Queries on references and on the settlement or refund of terms. They reach back over the reference retention period
 //! ([`ledger::memory`]). A query reads the batch if this node still has it, and otherwise the rows retained from that
-//! batch ([`super::remnants`]).
+//! batch ([`super::retained_references`]).
 
 use std::sync::{Arc, Mutex};
 
 use flaws::{Flaw, is_planted};
 use ledger::effects::Refund;
 use ledger::history::Mark;
-use ledger::memory::{ForgottenReferences, ReferenceStatus};
+use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
     EventKind, Head, Limits, NoteId, Party, Sequence, SettlementEvent, SettlementReference, TermsId, TransactionId,
@@ -15,7 +15,7 @@ use ledger::{
 use storage::Table;
 
 use super::query::{QueryReads, ReadKey};
-use super::remnants::{self, Winner};
+use super::retained_references::{self, Winner};
 use super::tables::{self, View};
 use super::{BatchRecord, CoreRow, LedgerState, StateFault, codec, proposals};
 
@@ -248,7 +248,7 @@ impl View<'_> {
         let Some(Refund { transaction, sequence, .. }) = self.refund(terms)? else { return Ok(None) };
         let (events, head) =
             self.events_at(transaction, sequence, limits)?.ok_or(StateFault::Row("transactions (refund)"))?;
-        let event = events.iter().rfind(|event| remnants::is_refund(event) && event.terms == Some(*terms));
+        let event = events.iter().rfind(|event| retained_references::is_refund(event) && event.terms == Some(*terms));
         Ok(Some((event.cloned().ok_or(StateFault::Row("transactions (refund)"))?, head)))
     }
 
@@ -267,7 +267,9 @@ impl View<'_> {
         };
         match batch {
             Some(batch) => self.decode_events(batch, sequence, *limits).map(Some),
-            None if remnants::has_events(self.store, sequence)? => self.remnant_events(transaction, sequence).map(Some),
+            None if retained_references::has_events(self.store, sequence)? => {
+                self.remnant_events(transaction, sequence).map(Some)
+            }
             None => Ok(None),
         }
     }
@@ -295,7 +297,7 @@ impl View<'_> {
     fn remnant_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
         let key = ReadKey::Derived("remnant events", sequence.get().to_be_bytes().to_vec());
         self.store.load(key, move |kv| {
-            remnants::events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
+            retained_references::events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))
         })
     }
 

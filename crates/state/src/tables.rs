@@ -12,20 +12,20 @@ use ledger::digest::UnspentDigest;
 use ledger::effects::Refund;
 use ledger::history::Mark;
 use ledger::identifier::append_canonical_bytes;
-use ledger::memory::ReferenceMemory;
 use ledger::merkle::{TileId, TileSource};
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceMemory;
 use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 use storage::{KvChanges, KvStore, StorageFault, Table};
 
 use super::codec::{self, OwnerKey, SpentKey, SpentMark};
-use super::live::LiveChange;
 use super::overlay::Overlay;
 use super::query::StoreReader;
 use super::references::Claim;
+use super::unspent::LiveChange;
 use super::{
-    BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance, hold, policies,
+    BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance, policies, restore_hold,
 };
 
 /// The `Meta` key of the core row, which holds the ledger-wide metadata.
@@ -88,7 +88,7 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
         let settings = meta(COVERAGE_SETTINGS)?.and_then(|row| borsh::from_slice(&row).ok());
         core.coverage_settings = settings.ok_or(StateFault::Row("meta/coverage-settings"))?;
     }
-    let hold = meta(hold::HOLD)?.map(|row| borsh::from_slice(&row).map(Arc::new));
+    let hold = meta(restore_hold::HOLD)?.map(|row| borsh::from_slice(&row).map(Arc::new));
     core.hold = hold.transpose().map_err(|_reason| StateFault::Row("meta/restore-hold"))?;
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
@@ -220,7 +220,7 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
         encode(&|row| append_canonical_bytes(row, summary), changes, Table::Meta, policies::SUMMARY);
     }
     if let Some(hold) = &core.hold {
-        encode(&|row| append_canonical_bytes(row, &**hold), changes, Table::Meta, hold::HOLD);
+        encode(&|row| append_canonical_bytes(row, &**hold), changes, Table::Meta, restore_hold::HOLD);
     }
     if core.is_private {
         encode(&|row| row.push(1), changes, Table::Meta, PRIVATE);

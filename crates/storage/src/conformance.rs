@@ -3,7 +3,7 @@
 //! Each test takes a function that opens storage by name. A new name opens empty storage, and a name used before
 //! reopens the data that the previous engine left when it was dropped. Each test panics if a property does not hold.
 
-#![expect(clippy::missing_panics_doc, reason = "panicking is how these functions answer")]
+#![expect(clippy::missing_panics_doc, reason = "these functions report failure by panicking")]
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ pub fn kv_store(open: OpenKv<'_>) {
 }
 
 async fn append(log: &Arc<dyn LogEngine>, batch: LogBatch) {
-    log.append(batch).await.expect("the append is in order and the medium is sound");
+    log.append(batch).await.expect("the append is in order and the disk works");
 }
 
 /// The entries as text, for comparison.
@@ -221,7 +221,7 @@ impl PutRows<'_> {
 }
 
 fn write(kv: &Arc<dyn KvStore>, build: impl Fn(&mut PutRows<'_>)) {
-    kv.write(WriteOptions::default(), &|changes| build(&mut PutRows(changes))).expect("the medium is sound");
+    kv.write(WriteOptions::default(), &|changes| build(&mut PutRows(changes))).expect("the disk works");
 }
 
 fn value(kv: &Arc<dyn KvStore>, table: Table, key: &str) -> Option<String> {
@@ -285,7 +285,7 @@ pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
         }
         batch.put(Table::Meta, "gone", "x").delete(Table::Meta, "gone");
     });
-    kv.sync().expect("the medium is sound");
+    kv.sync().expect("the disk works");
     drop(kv);
     let kv = open("kv-atomic");
     for table in Table::ALL {
@@ -314,7 +314,7 @@ pub fn kv_survives_reopening(open: OpenKv<'_>) {
     write(&kv, |batch| {
         batch.put(Table::Live, "a", "1");
     });
-    kv.sync().expect("the medium is sound");
+    kv.sync().expect("the disk works");
     drop(kv);
     assert_eq!(value(&open("kv-reopen"), Table::Live, "a"), some("1"));
 }
@@ -329,10 +329,10 @@ pub fn kv_snapshot_is_frozen(open: OpenKv<'_>) {
         write(&kv, |batch| {
             batch.put(Table::Live, "after", "1").delete(Table::Live, "before");
         });
-        kv.sync().expect("the medium is sound");
+        kv.sync().expect("the disk works");
     };
-    let snapshot = kv.checkpoint(Bytes::from_static(b"frozen"), Box::new(after)).expect("the medium is sound");
-    assert_eq!(value(&kv, Table::Live, "after"), some("1"), "`taken` was called");
+    let snapshot = kv.checkpoint(Bytes::from_static(b"frozen"), Box::new(after)).expect("the disk works");
+    assert_eq!(value(&kv, Table::Live, "after"), some("1"), "`on_taken` was called");
     let copy = open("kv-frozen-copy");
     restore(&copy, snapshot.as_ref());
     assert_eq!(value(&copy, Table::Live, "before"), some("1"));
@@ -347,15 +347,15 @@ pub fn kv_detaches_tables(open: OpenKv<'_>) {
     let snapshot = checkpoint(&kv, "a");
     put("b");
     let contents = [DetachedContent::Empty, DetachedContent::Checkpoint(&*snapshot), DetachedContent::Present];
-    let [empty, earlier, present] = contents.map(|content| kv.detach(content).expect("the medium is sound"));
+    let [empty, earlier, present] = contents.map(|content| kv.detach(content).expect("the disk works"));
     put("c");
     for (tables, expected) in [(&empty, "x"), (&earlier, "a x"), (&present, "a b x")] {
-        tables.write(&|changes| changes.put(Table::Live, b"x", b"1")).expect("the medium is sound");
+        tables.write(&|changes| changes.put(Table::Live, b"x", b"1")).expect("the disk works");
         assert_eq!(keys(tables.scan(Table::Live, &[], &[], 9).expect("they are readable")).join(" "), expected);
     }
     let own = |kv: &Arc<dyn KvStore>| keys(kv.scan(Table::Live, &[], &[], 9).expect("it is readable")).join(" ");
     assert_eq!(own(&kv), "a b c");
-    empty.install().expect("the medium is sound");
+    empty.install().expect("the disk works");
     assert_eq!(own(&kv), "x");
     drop((earlier, present, snapshot, kv));
     assert_eq!(own(&open("kv-detached")), "x");
@@ -418,7 +418,7 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
     write(&target, |batch| {
         batch.put(Table::Owners, "new", "content");
     });
-    target.sync().expect("the medium is sound");
+    target.sync().expect("the disk works");
     restore(&target, snapshot.as_ref()); // a second one in quick succession
     check(&target);
     assert_eq!(value(&target, Table::Owners, "new"), None);
@@ -433,7 +433,7 @@ pub fn kv_refuses_a_wrong_snapshot(open: OpenKv<'_>) {
     let snapshot = checkpoint(&kv, "");
     let longest = snapshot.manifest().files().iter().max_by_key(|file| file.length()).expect("there are files");
     let name = longest.name();
-    let begin = || kv.begin_restore(snapshot.manifest().clone()).expect("the medium is sound");
+    let begin = || kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
     let refused = |outcome: Result<(), StorageFault>, what: &str| {
         let fault = outcome.expect_err(what);
         assert!(matches!(fault, StorageFault::SnapshotMismatch { .. }), "{what}: {fault:?}");
@@ -466,11 +466,11 @@ pub fn kv_forgets_an_unfinished_restore(open: OpenKv<'_>) {
     write(&kv, |batch| {
         batch.put(Table::Live, "ours", "1");
     });
-    let mut sink = kv.begin_restore(snapshot.manifest().clone()).expect("the medium is sound");
+    let mut sink = kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
     copy_files(sink.as_mut(), snapshot.as_ref());
     drop(sink);
     assert_eq!(value(&kv, Table::Live, "ours"), some("1"));
-    kv.sync().expect("the medium is sound");
+    kv.sync().expect("the disk works");
     drop(kv);
     let kv = open("kv-unfinished");
     assert_eq!(value(&kv, Table::Live, "ours"), some("1"));
@@ -478,11 +478,11 @@ pub fn kv_forgets_an_unfinished_restore(open: OpenKv<'_>) {
 }
 
 fn checkpoint(kv: &Arc<dyn KvStore>, label: &'static str) -> Arc<dyn SnapshotSource> {
-    kv.checkpoint(Bytes::from_static(label.as_bytes()), Box::new(|| ())).expect("the medium is sound")
+    kv.checkpoint(Bytes::from_static(label.as_bytes()), Box::new(|| ())).expect("the disk works")
 }
 
 fn restore(kv: &Arc<dyn KvStore>, snapshot: &dyn SnapshotSource) {
-    let mut sink = kv.begin_restore(snapshot.manifest().clone()).expect("the medium is sound");
+    let mut sink = kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
     copy_files(sink.as_mut(), snapshot);
     sink.finish().expect("the files are what the manifest says");
 }

@@ -22,7 +22,7 @@ use rusqlite::{Connection, OpenFlags};
 use serde::Serialize;
 
 use crate::base::disk::LOCK_TIMEOUT;
-use crate::base::disk::key_folder::KeyFolder;
+use crate::base::disk::key_directory::KeyFolder;
 use crate::base::error::DeskFault;
 use crate::base::sqlite::{format_of, is_locked};
 use crate::history::journal::file::FILE;

@@ -6,5 +6,5 @@ pub(crate) mod disk;
 pub(crate) mod sqlite;
 pub(crate) mod keyed;
 pub(crate) mod shared_read;
-pub(crate) mod pulse;
+pub(crate) mod recent_activity;
 pub(crate) mod expiry;

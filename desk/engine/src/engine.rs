@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keys::KeyService;
-use crate::base::pulse::Pulse;
+use crate::base::recent_activity::Pulse;
 use crate::files::{Files, LineRunner, Matcher, Planner, Spool, Standings};
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;

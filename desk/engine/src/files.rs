@@ -46,10 +46,10 @@ use crate::history::holdings::Holdings;
 use crate::history::names::Names;
 use crate::history::warnings::Warnings;
 use crate::model::caller::Caller;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
+pub(crate) use immediate::line_state::Standings;
 pub(crate) use immediate::matching::Matcher;
-pub(crate) use immediate::standing::Standings;
 pub(crate) use lines::LineRunner;
 use lines::{FileSender, LineSource};
 pub(crate) use plan::{Planner, written_asset};

@@ -36,20 +36,20 @@ mod search;
 mod request;
 mod intake;
 mod changes;
-mod of_files;
+mod file_instructions;
 mod attempt;
 mod netting;
 mod scheduler;
-mod day;
+mod service;
 mod wiring;
 
 pub(crate) use changes::FileMark;
-pub use day::Day;
 pub use entry::KeptState;
-pub use of_files::{FileApproval, FileInstructions, PartyAmount};
+pub use file_instructions::{FileApproval, FileInstructions, PartyAmount};
 pub(crate) use publisher::UNSHARED;
+pub use service::Day;
 pub(crate) use wiring::{DayDependencies, InstructionFile};
 
-pub(crate) use of_files::{LineRequest, StatedTerms};
+pub(crate) use file_instructions::{LineRequest, StatedTerms};
 pub use search::{DaySums, KeptPage, KeptSearch, StateSum};
 pub use view::{FieldDifference, KeptPreview, KeptSettlement, KeptStep, KeptView, NearMatch};

@@ -36,14 +36,14 @@ mod results;
 mod backup;
 
 pub use backup::{DeskBackup, DeskLocations, back_up};
-pub use base::disk::key_folder::KeyFolder;
+pub use base::disk::key_directory::KeyFolder;
 pub use base::disk::local::LocalDisk;
 pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
 pub use base::expiry::expiry_duration;
 pub use base::keys::{KeyService, PartyFiles};
-pub use base::pulse::{PULSE_SECONDS, Pulse, PulseSecond};
+pub use base::recent_activity::{PULSE_SECONDS, Pulse, PulseSecond};
 pub use engine::{Engine, EngineOptions};
 pub use files::{
     FileAnswer, FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ReviewedFile, SavedMapping,
@@ -82,7 +82,7 @@ pub use model::request::KeptAction;
 pub use model::request::KeptChange;
 pub use model::request::KeptName;
 pub use model::request::KeptRequest;
-pub use model::sight::Sight;
+pub use model::visibility::Sight;
 pub use model::written_terms::WrittenTerms;
 pub use results::{
     FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,

@@ -5,7 +5,7 @@ pub(crate) mod marker;
 pub(crate) mod control;
 pub(crate) mod record;
 pub(crate) mod position;
-pub(crate) mod sight;
+pub(crate) mod visibility;
 pub(crate) mod reference_forms;
 pub(crate) mod instruction;
 pub(crate) mod request;

@@ -33,7 +33,7 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, EngineError, disk_failed};
 use crate::base::sqlite::{Database, Schema, in_transaction};
 use crate::engine::Engine;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::model::written_terms::shortened;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};

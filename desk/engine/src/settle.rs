@@ -2,7 +2,7 @@
 
 pub(crate) mod swap;
 pub(crate) mod resolver;
-pub(crate) mod order;
+pub(crate) mod ordering;
 pub(crate) mod strategies;
 pub(crate) mod direct;
 pub(crate) mod proposals;

@@ -102,7 +102,10 @@ impl Gridlock {
         let gross_weight = gross.weight();
         let best = search::improve(&model, greedy::best(&model, gross), &mut Effort::new(budget.work, is_interrupted));
         let trades = model.places(&best);
-        assert!(self.is_covered(&trades) && trades.len() <= budget.trades_max, "only confirmed sets are kept");
+        assert!(
+            self.is_covered(&trades) && trades.len() <= budget.trades_max,
+            "every selection is verified in integers"
+        );
         Resolution { trades, weight: best.weight(), gross_weight }
     }
 

@@ -4,7 +4,9 @@ use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{assets, events, files, instructions, kept, mappings, parties, passes, settlements, signing, tokens};
+use super::{
+    assets, events, files, instructions, mappings, parties, queued, read_credentials, settlements, signing, tokens,
+};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -24,18 +26,18 @@ use super::{assets, events, files, instructions, kept, mappings, parties, passes
         super::results::approve_file,
         super::results::list_failures,
         super::results::dismiss_failure,
-        kept::keep_instruction,
-        kept::list_instructions,
-        kept::get_instruction,
-        kept::hold_instruction,
-        kept::release_instruction,
-        kept::approve_instruction,
-        kept::amend_instruction,
-        kept::cancel_instruction,
-        kept::get_day,
-        kept::release_day,
-        kept::get_settings,
-        kept::change_settings,
+        queued::keep_instruction,
+        queued::list_instructions,
+        queued::get_instruction,
+        queued::hold_instruction,
+        queued::release_instruction,
+        queued::approve_instruction,
+        queued::amend_instruction,
+        queued::cancel_instruction,
+        queued::get_day,
+        queued::release_day,
+        queued::get_settings,
+        queued::change_settings,
         mappings::list_mappings,
         mappings::get_mapping,
         mappings::save_mapping,
@@ -55,8 +57,8 @@ use super::{assets, events, files, instructions, kept, mappings, parties, passes
         signing::prepare,
         signing::prepare_description,
         signing::submit,
-        passes::prepare_pass,
-        passes::add_pass,
+        read_credentials::prepare_pass,
+        read_credentials::add_pass,
         tokens::list_tokens,
         tokens::add_token,
         tokens::revoke_token,

@@ -68,7 +68,7 @@ pub(super) enum InstructionsBody {
 pub(super) enum InstructionsAnswer {
     One(Box<SettlementView>),
     DryRun(Box<DryRunView>),
-    #[expect(dead_code, reason = "it describes the answer, whose results are written one by one")]
+    #[expect(dead_code, reason = "it describes the response, whose results are written one by one")]
     Many(Vec<InstructionResult>),
 }
 

@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::guard::{JsonBody, MayAdminister, MaySee};
 use super::{Answered, DeskState};
 use crate::desk::Desk;
-use crate::moments::period_end;
+use crate::period::period_end;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 

@@ -22,8 +22,8 @@ use super::guard::{MaySee, MaySettle};
 use super::{Answered, DeskState};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
-use crate::page::file_stem;
 use crate::principal::Principal;
+use crate::web_ui::file_stem;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;

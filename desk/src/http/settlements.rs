@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::guard::MaySee;
 use super::{Answered, DeskState};
 use crate::desk::Desk;
-use crate::moments::within;
+use crate::period::within;
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;

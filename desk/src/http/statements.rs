@@ -10,7 +10,7 @@ use utoipa::IntoParams;
 
 use super::DeskState;
 use super::guard::MaySee;
-use crate::moments::{period_end, period_start};
+use crate::period::{period_end, period_start};
 use crate::statements::{NamedStatement, StatementFormat, StatementView};
 
 const LIMIT_MAX: usize = 100_000;

@@ -16,7 +16,7 @@ use ledger::{AssetType, Quantity};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, answer, changed, options, pay, propose, run_process, texts, with_desk};
-use crate::once::crash_while_paying;
+use crate::idempotency::crash_while_paying;
 use crate::reads::{events, listed};
 
 pub(crate) fn ledger(incarnation: Option<u8>) -> LocalLedger {
@@ -357,9 +357,9 @@ fn a_receipt_is_there_after_pruning_and_a_missed_one_is_said_to_be_missed() {
         );
         let settled = desk.settle(accept("T")).await;
         assert_eq!(verified(desk.get("settlements/T/receipt").await), settled["transaction"]);
-        let cookie = crate::page::cookie(&desk, &desk.token).await;
+        let cookie = crate::web_ui::cookie(&desk, &desk.token).await;
         let path = format!("/settlements/{}/proof", position(&settled));
-        let file = answer(crate::page::visit(&desk, &path, &[("cookie", &cookie)], None).await).await;
+        let file = answer(crate::web_ui::visit(&desk, &path, &[("cookie", &cookie)], None).await).await;
         let bytes = hex::decode(file["canonical"].as_str().unwrap()).unwrap();
         let proof = client::SettlementProof::try_from_slice(&bytes).unwrap();
         let proved = proof.transactions().iter().map(|proof| proof.receipt.record.transaction.to_string());

@@ -3,25 +3,25 @@
 
 mod fixture;
 
-mod confinement;
+mod scoped_tokens;
 mod dry_run;
 mod amounts;
 mod files;
 mod history;
 mod holds;
-mod kept_files;
+mod queued_files;
 mod messages;
-mod kept;
+mod queued;
 mod netting;
 mod matching;
 mod mappings;
 mod instructions;
 mod names;
-mod once;
+mod idempotency;
 mod order;
-mod page;
-mod page_day;
-mod page_review;
+mod web_ui;
+mod web_ui_day;
+mod web_ui_review;
 mod reads;
 mod receipts;
 mod references;

@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, answer, texts, with_desk};
-use crate::page::{cookie, visit};
+use crate::web_ui::{cookie, visit};
 
 const WITH_FEE: &str = "Ref;Account;To;Amount;Fee;Note\nP-1;alice;bob;1,500 USD;0,500;rent\n";
 const JSON_LINES: [(&str, &str); 1] = [("accept", "application/x-ndjson")];

@@ -10,7 +10,7 @@ use ledger::EventKind;
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, changed, pay, run_process, texts, with_desk};
-use crate::page_review::screen;
+use crate::web_ui_review::screen;
 
 /// Parties that start with no funds.
 const FIRMS: [&str; 4] = ["carol", "dave", "erin", "frank"];

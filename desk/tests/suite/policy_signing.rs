@@ -6,8 +6,8 @@ use ledger::policy::{P256Key, Policy, Quorum};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, changed, pay, run_process};
-use crate::page_review::screen;
 use crate::rotation::{apply, status};
+use crate::web_ui_review::screen;
 
 fn with_carol(test: impl AsyncFnOnce(TestDesk, &LocalLedger, (Key, P256Key))) {
     let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::files::{reports, results, text};
 use crate::fixture::{TestDesk, answer, changed, options, pay, run_process, swap, texts, with_desk};
-use crate::page;
+use crate::web_ui;
 
 const HEADER: &str = "reference,buyer,seller,quantity,security,amount,currency\n";
 
@@ -22,8 +22,8 @@ async fn fund(desk: &TestDesk, amount: &str) {
 }
 
 pub(crate) async fn screen(desk: &TestDesk, path: &str) -> String {
-    let cookie = page::cookie(desk, &desk.token).await;
-    page::text(page::visit(desk, path, &[("cookie", &cookie)], None).await).await
+    let cookie = web_ui::cookie(desk, &desk.token).await;
+    web_ui::text(web_ui::visit(desk, path, &[("cookie", &cookie)], None).await).await
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn results_outlive_a_restart_and_a_backup_for_thirty_days() {
             assert_eq!(texts(&files, "/state"), ["done"]);
             assert_eq!(files[0]["results"], json!({ "failed": 1, "settled": 300 }));
             let id = files[0]["id"].as_str().unwrap();
-            assert_eq!(page::text(desk.send("GET", &format!("files/{id}/answer"), &[], ()).await).await, answered);
+            assert_eq!(web_ui::text(desk.send("GET", &format!("files/{id}/answer"), &[], ()).await).await, answered);
             let lines = desk.get(&format!("files/{id}?after=256&limit=3")).await;
             assert_eq!(texts(&lines["lines"], "/reference"), ["P-255", "P-256", "P-257"]);
             assert_eq!(lines["next"], "259");

@@ -17,7 +17,7 @@ use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
-use crate::page_review::screen;
+use crate::web_ui_review::screen;
 
 pub(crate) async fn status(ledger: &LocalLedger, party: Party) -> PolicyStatus {
     ledger.client().policy(&party, Consistency::Linearizable).await.unwrap()

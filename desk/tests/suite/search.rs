@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::fixture::{TestDesk, changed, pay, swap, with_desk};
-use crate::page::{cookie, text, visit};
 use crate::reads::listed;
+use crate::web_ui::{cookie, text, visit};
 
 /// Settles one instruction per day, starting on 2 January 2026.
 async fn settle_week(desk: &TestDesk, ledger: &client::testkit::LocalLedger) {

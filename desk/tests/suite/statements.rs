@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
 use crate::history::{ledger, new_journal, prune, restored};
 use crate::matching::{buy, sell, with_two_desks};
-use crate::page::{cookie, text, visit};
+use crate::web_ui::{cookie, text, visit};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -460,7 +460,7 @@ fn the_pages_of_a_statement_are_numbered_and_share_an_id_and_a_local_period() {
 #[test]
 fn netted_movements_are_marked() {
     with_desk(async |desk, _, _| {
-        desk.keep(json!([pay("P-1", "5000 USD"), crate::kept::from_bob("P-2", "4500 USD")])).await;
+        desk.keep(json!([pay("P-1", "5000 USD"), crate::queued::from_bob("P-2", "4500 USD")])).await;
         desk.until_state("P-1", "settled").await;
         let found = statement(&desk, "alice", "").await;
         assert_eq!([0, 1, 2].map(|row| found["movements"][row]["netted"] == true), [false, true, true]);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::files::{reports, text};
 use crate::fixture::{TestDesk, changed, pay, propose, swap, texts, with_desk};
-use crate::kept::from_bob;
+use crate::queued::from_bob;
 
 fn held(reference: &str) -> Value {
     changed(&pay(reference, "10 USD"), json!({ "hold": true }))

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::files::{blotter, firm, reports, results};
 use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
-use crate::once::crash_during;
-use crate::page::{cookie, text, visit};
+use crate::idempotency::crash_during;
+use crate::web_ui::{cookie, text, visit};
 
 /// Builds the standard test swap as submitted from Bob's side.
 fn reversed(reference: &str) -> Value {

@@ -12,7 +12,7 @@ use ledger::Quantity;
 use tokio::task::JoinHandle;
 
 use crate::fixture::{TestDesk, options, pay, run_process};
-use crate::page::{cookie, visit};
+use crate::web_ui::{cookie, visit};
 
 fn start(ledger: &LocalLedger, folder: &Path, name: &str, trust: &Path) -> (Arc<Desk>, JoinHandle<DeskFault>) {
     let desk = Desk::open(ledger.client(), options(folder, name)).unwrap();

@@ -27,13 +27,12 @@ mod outcome;
 mod table;
 mod iso;
 mod review;
-mod answer;
+mod response;
 mod csv_writer;
 mod xlsx_writer;
 mod statement;
 mod fault;
 
-pub use answer::AnswerWriter;
 pub use conventions::{BusinessZone, DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
 pub use csv_writer::{CsvCell, CsvWriter};
 pub use currency::is_currency_code;
@@ -46,6 +45,7 @@ pub use line::{
 };
 pub use mapping::{FileMapping, HiddenRows, KnownNames, NamedMapping, NumberCells, TableReading};
 pub use outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, SettledAmounts, TradeDifference};
+pub use response::AnswerWriter;
 pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
 pub use statement::{StatementPage, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
 pub use table::ColumnMeaning;

@@ -7,7 +7,7 @@
 //! Fault injection and history checks are in the `chaos-tests` crate. The load generator with which users measure their
 //! own clusters is in the `bench` crate.
 
-mod line;
+mod linear_fit;
 mod costs;
 pub mod strategies;
 pub mod synchrony;

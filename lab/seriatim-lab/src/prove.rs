@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::line::FittedLine;
+use crate::linear_fit::FittedLine;
 
 /// The kind of transactions that the proving benchmark generates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

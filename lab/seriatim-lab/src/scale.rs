@@ -150,6 +150,6 @@ mod tests {
     fn an_offered_rate_is_a_share_of_the_capacity() {
         let seconds = Duration::from_secs(5);
         assert_eq!((rate(100, 10_000, seconds), rate(150, 10_000, seconds)), (2_000, 3_000));
-        assert_eq!((rate(25, 0, seconds), rate(25, 1, seconds)), (1, 1), "a rate of nothing is no rate");
+        assert_eq!((rate(25, 0, seconds), rate(25, 1, seconds)), (1, 1), "the rate is at least 1");
     }
 }

@@ -14,7 +14,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{ClusterId, Limits};
 use node::config::{NodeConfig, NodeSettings};
 use node::gateway::{ForwardAnswer, ForwardRequest};
-use node::greeting::Greeting;
+use node::handshake::Greeting;
 use node::roles::RunningNode;
 use prost::Message;
 use proto::convert::{self, Cluster, Consistency, Decision, Holdings, Member, SubmissionResult, Update};
@@ -112,10 +112,10 @@ pub fn messages(bytes: &[u8]) {
 pub fn http_submission(bytes: &[u8]) {
     let fixture = FuzzNode::get();
     let request = Request::post("/v1/submissions").body(Body::from(bytes.to_vec())).expect("a request");
-    let response = fixture.runtime.block_on(fixture.router().oneshot(request)).expect("a router answers");
+    let response = fixture.runtime.block_on(fixture.router().oneshot(request)).expect("the router responds");
     let status = response.status().as_u16();
     assert!([200, 400, 409, 413, 422].contains(&status), "{status}");
-    let body = fixture.runtime.block_on(to_bytes(response.into_body(), usize::MAX)).expect("a whole answer");
+    let body = fixture.runtime.block_on(to_bytes(response.into_body(), usize::MAX)).expect("a complete response body");
     let answer = String::from_utf8_lossy(&body);
     assert!(!answer.contains("\"unknown\""), "{answer}");
 }

@@ -15,5 +15,5 @@ pub mod cluster;
 pub mod clients;
 pub mod provers;
 pub mod proxy;
-pub mod liars;
+pub mod byzantine;
 pub mod fuzz;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use ledger::entry::ConfigurationChange;
 use ledger::governance::SignedChange;
 use ledger::history::KeptHistory;
-use ledger::memory::ReferenceMemory;
 use ledger::merkle::empty_root;
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceMemory;
 use ledger::setting::Setting;
 use ledger::transaction::SeenHead;
 use ledger::{
@@ -233,7 +233,7 @@ impl Model {
                 let (outcomes, changes) = self.execute(&fresh, time, &Limits::V1);
                 for (member, change) in fresh.iter().zip(changes) {
                     if let Intent::Movements(movements) = &member.body.intent {
-                        assert_eq!(change.consumed.len(), movements.inputs.len(), "every input was live");
+                        assert_eq!(change.consumed.len(), movements.inputs.len(), "every input was unspent");
                     }
                 }
                 outcomes

@@ -227,7 +227,7 @@ impl RowRun<'_> {
             (Ok(()), Err(refused), None) => Some(refused),
             (Ok(()), Ok(()), Some((_, RecordedOutcome::Rejected(rejected)))) => Some(rejected),
             (Ok(()), Ok(()), Some((_, RecordedOutcome::Committed { .. }))) => None,
-            (Ok(()), verdict, answer) => panic!("verdict {verdict:?} and answer {answer:?} contradict each other"),
+            (Ok(()), verdict, answer) => panic!("verdict {verdict:?} and outcome {answer:?} contradict each other"),
         };
         let found = reason.as_ref().map_or("commits".to_owned(), |it| format!("{} {}", it.code(), it.name()));
         if found != pending.expected {

@@ -216,14 +216,17 @@ impl TestLedger {
         for consumed in &effects.consumed {
             let id = consumed.output.id;
             let was_live = self.state.live.remove(&id).is_some();
-            assert_ne!(was_live, consumed.born_in_batch, "the state holds exactly what was not born in the batch");
+            assert_ne!(
+                was_live, consumed.born_in_batch,
+                "the state holds exactly the inputs that earlier batches created"
+            );
             let before = self.state.spent.insert(id, spender(consumed.spender));
             assert_eq!(before, None, "no output is consumed twice");
         }
         for created in &effects.created {
             let before = self.state.live.insert(created.id, *created);
             assert_eq!(before, None, "no output is created twice");
-            assert!(!self.state.spent.contains_key(&created.id), "what is created is not consumed");
+            assert!(!self.state.spent.contains_key(&created.id), "a new output is not already spent");
         }
         for record in &effects.records {
             let before = self.state.outcomes.insert(record.transaction, (record.sequence, record.outcome.clone()));

@@ -53,7 +53,7 @@ impl MerkleLog {
     /// # Panics
     ///
     /// Panics if the log would exceed [`LEAVES_MAX`](super::LEAVES_MAX) leaves.
-    #[must_use = "complete tiles are not kept here: proofs need them stored"]
+    #[must_use = "complete tiles are not retained here: proofs need them stored"]
     pub fn append_all(&mut self, leaves: &[Hash]) -> Vec<(TileId, Vec<u8>)> {
         let Self { frontier, filling } = self;
         let mut complete = Vec::new();

@@ -10,7 +10,7 @@ use super::key::{KeyClaim, PublicKey};
 use super::rules::PolicyId;
 use super::state::PolicyState;
 use crate::identifier::{append_canonical_bytes, canonical_bytes, tagged_hash_of};
-use crate::pass::{Pass, PassFault, UnsignedPass, decode_text};
+use crate::read_credential::{Pass, PassFault, UnsignedPass, decode_text};
 use crate::signature::{Signature, message};
 
 /// Lets its holder read a party's data on a private ledger, until it expires or the party's policy changes.

@@ -394,7 +394,7 @@ fn every_field_of_a_body_but_its_group_changes_its_identifier() {
     assert_eq!(grouped.id(), plain.id());
     let unsigned = Transaction { body: grouped.clone(), signatures: Vec::new() };
     assert_eq!(ReceivedTransaction::decode(&unsigned.encode()).unwrap().id(), plain.id());
-    assert_ne!(grouped.signed_message(), plain.signed_message(), "a signature for the group is none outside");
+    assert_ne!(grouped.signed_message(), plain.signed_message(), "a signature for the group is invalid outside it");
 }
 
 #[test]

@@ -5,8 +5,8 @@ use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 
 use super::status::Health;
 use super::{Api, faults};
+use crate::connectivity::{Impact, PathFault, PathFaults};
 use crate::integrity::Integrity;
-use crate::paths::{Impact, PathFault, PathFaults};
 use crate::replica::Replica;
 use crate::restore_guard::RestoreObstacle;
 

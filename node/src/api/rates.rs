@@ -254,7 +254,7 @@ impl RateLimits {
     /// one full burst.
     fn take(&self, client: &Subject, pieces: u32) -> Result<(), Duration> {
         let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
-        let taken = self.allowances.check_key_n(client, pieces).expect("it is no more than a burst");
+        let taken = self.allowances.check_key_n(client, pieces).expect("the request is capped at the burst size");
         taken.map_err(|until| until.wait_time_from(self.clock.now()).max(PAUSE_MIN))
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use ledger::memory::ReferenceStatus;
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::setting::Setting;
 use ledger::{Party, SettlementReference, TermsId};
 use proto::Problem;

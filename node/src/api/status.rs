@@ -243,7 +243,7 @@ impl Api {
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
-            restore_hold: state.restore_hold().as_deref().map(super::hold::hold_status),
+            restore_hold: state.restore_hold().as_deref().map(super::restore_hold::hold_status),
             prunes_unattested: state.prunes_unattested(),
             coverage: Some((&state.coverage()).into()),
             prover_reports: self.prover_reports(),
@@ -262,7 +262,9 @@ impl Api {
             is_private: state.is_private(),
             health_details: Some(self.health_details()),
             backup: self.backup_report(),
-            unattested_age_ms: self.oldest_waiting(Awaited::Proofs).map_or(0, |(_, age)| super::checkup::millis(age)),
+            unattested_age_ms: self
+                .oldest_waiting(Awaited::Proofs)
+                .map_or(0, |(_, age)| super::diagnostics::millis(age)),
         })
     }
 

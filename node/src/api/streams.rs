@@ -69,9 +69,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_reader_is_disconnected() {
         let (sender, mut reader) = mpsc::channel(1);
-        timeout(HANG_TIMEOUT, until_disconnected(sender, send_forever)).await.expect("it ends");
+        timeout(HANG_TIMEOUT, until_disconnected(sender, send_forever)).await.expect("the stream ends");
         assert_eq!(reader.recv().await.unwrap(), Ok(7));
-        assert_eq!(reader.recv().await, None, "and finds no more");
+        assert_eq!(reader.recv().await, None, "no more items follow");
     }
 
     #[tokio::test(start_paused = true)]
@@ -86,7 +86,7 @@ mod tests {
                 read
             };
             let (ended, read) = tokio::join!(timeout(HANG_TIMEOUT, until_disconnected(sender, send_once)), reading);
-            ended.expect("it ends");
+            ended.expect("the stream ends");
             assert_eq!(read, if reads { vec![Ok(7), Err(final_error())] } else { Vec::new() });
         }
     }

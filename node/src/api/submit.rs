@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use validator::PolicyWork;
 
-use super::turns::{RequestKind, Turn, TurnPermits, turns_of};
+use super::fair_queue::{RequestKind, Turn, TurnPermits, turns_of};
 use super::{Api, Subject, faults, privacy};
 use crate::gateway::{self, Lane};
 
@@ -291,7 +291,7 @@ async fn finish(
         Err(problem) => Err(problem),
     };
     let with_ids = |answers: Vec<Decision>| {
-        assert_eq!(answers.len(), transactions.len(), "every member of a submission has one answer");
+        assert_eq!(answers.len(), transactions.len(), "every member of a submission has one decision");
         transactions.iter().zip(answers).map(|(bytes, answer)| with_id(bytes, answer)).collect()
     };
     SubmissionResult { tag, answers: answers.map(with_ids) }

@@ -19,8 +19,8 @@ use checker::Attestation;
 use flaws::{Flaw, is_planted};
 use ledger::effects::Refund;
 use ledger::governance::SignedChange;
-use ledger::memory::ReferenceStatus;
 use ledger::policy::{PolicyRecord, PolicyStatement};
+use ledger::reference_retention::ReferenceStatus;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
     AssetType, Head, LogTime, OutcomeRecord, Party, Sequence, SettlementEvent, SettlementReference, Terms, TermsId,

@@ -26,7 +26,7 @@ const SCRATCH: &str = "verify.partial";
 const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 
 /// A source of backup content, which need not be a plain directory.
-#[expect(clippy::missing_errors_doc, reason = "all methods fail if the source is unreadable or damaged")]
+#[expect(clippy::missing_errors_doc, reason = "all methods fail if the source is unreadable or corrupt")]
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
     /// Returns the next bytes of a snapshot file, or nothing at the end of the file. Files are read sequentially.
     fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;

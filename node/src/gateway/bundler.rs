@@ -22,7 +22,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 use validator::{PolicyWork, PoolCapacity};
 
-use super::pace::{LINGER, PAUSE_MAX, PAUSE_MIN};
+use super::linger::{LINGER, PAUSE_MAX, PAUSE_MIN};
 use super::window::Window;
 use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, Refusal, forward, traced, unauthorised};
 
@@ -55,7 +55,7 @@ pub(super) async fn run(
         let GatewayInner { dependencies, options, .. } = &*gateway.0;
         let capacity = || dependencies.pool.capacity(&dependencies.state.configuration().validators);
         let (window, began) = (gateway.window(), Instant::now());
-        if let Some(delay) = crate::machine::admission_delay(dependencies.state.memory_percent()) {
+        if let Some(delay) = crate::state_machine::admission_delay(dependencies.state.memory_percent()) {
             sleep(delay).await;
         }
         let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
@@ -399,7 +399,7 @@ fn sequenced(
             let record = records.get(*record).expect("a sequenced transaction has a record in its batch");
             debug_assert!(
                 ReceivedTransaction::decode(member).is_ok_and(|received| received.id() == record.transaction),
-                "a transaction is answered with its own outcome"
+                "a transaction receives its own outcome"
             );
             Some(Decision::Sequenced { record: record.clone(), batch })
         }

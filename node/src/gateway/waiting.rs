@@ -8,7 +8,7 @@ use state::AppliedEntry;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::machine::Observer;
+use crate::state_machine::Observer;
 
 /// The capacity of a bundle's result channel. A bundle is skipped at most once per set of certificates, and applied
 /// once.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use flaws::{Flaw, is_planted};
 
 use super::GatewayOptions;
-use super::pace::PAUSE_MIN;
+use super::linger::PAUSE_MIN;
 use crate::round_trips::NEARBY;
 
 /// Admission is measured in pieces. A piece is one transaction or this many bytes, which cost about the same.

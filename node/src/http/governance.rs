@@ -12,7 +12,7 @@ use super::query::{ConsistencyText, FreshnessQuery, consistency};
 use super::{JsonResult, respond};
 use crate::api::Api;
 use crate::api::governance::Submitter;
-use crate::intake::{self, REQUEST_BYTES_MAX};
+use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
 /// Get the ledger's settings: governors, voters, validators, provers and retention
 #[utoipa::path(get, path = "/v1/governance", tag = "governance", params(FreshnessQuery),
@@ -64,7 +64,7 @@ struct ChangeBody {
     responses((status = 200, description = "The change has taken effect", body = SubmittedChangeView)))]
 pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonResult {
     let metered = Body::new(api.intake().whole(body));
-    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| intake::problem(&fault))?;
+    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::problem(&fault))?;
     let ChangeBody { change } = json_body(&body)?;
     let bytes = hex::decode(change.split_whitespace().collect::<String>())
         .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;

@@ -3,7 +3,7 @@
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use ledger::pass::PassFault;
+use ledger::read_credential::PassFault;
 use proto::privacy::PassRefusal;
 use rest::HttpFailure;
 use service::access::peer_of;

@@ -27,7 +27,7 @@ use utoipa::ToSchema;
 
 use super::{JsonResult, respond};
 use crate::api::{Api, Subject};
-use crate::intake::{self, REQUEST_BYTES_MAX};
+use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
 /// The maximum number of submissions in a request, each of which gets a result. Only empty submissions are small enough
 /// to reach this limit.
@@ -96,7 +96,7 @@ async fn answer(
     arrival: &Arrival,
 ) -> Result<Response, HttpFailure> {
     let metered = Body::new(api.intake().whole(body));
-    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| intake::problem(&fault))?;
+    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::problem(&fault))?;
     let request: SubmitBody = json_body(&body)?;
     if request.submissions.len() > SUBMISSIONS_MAX {
         let message = format!("a request may contain at most {SUBMISSIONS_MAX} submissions: send several requests");

@@ -30,7 +30,7 @@ use super::{Integrity, RepairMode};
 use crate::peer_request::PeerRequest;
 use crate::peers::{AppliedCluster, Peers};
 use crate::replica::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
-use crate::vouching::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
+use crate::state_transfer::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
 
 pub(super) const NO_SOURCE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
      or add them to --members. If none is left, keep the data directory and restore a backup \

@@ -13,7 +13,7 @@ use super::survey::{PeerReport, Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
 use crate::leadership::{HandoverReason, hand_over};
 use crate::replica::Replica;
-use crate::vouching::{FetchProgress, VOUCHERS_MIN};
+use crate::state_transfer::{FetchProgress, VOUCHERS_MIN};
 
 const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";

@@ -18,7 +18,7 @@ use state::Incarnation;
 use tokio::time::Instant;
 
 use super::Integrity;
-use crate::marked::Mark;
+use crate::message_prefix::Mark;
 use crate::peers::Peers;
 use crate::replica::Replica;
 

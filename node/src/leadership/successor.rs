@@ -14,7 +14,7 @@ use sequencer::{NodeId, RaftRole};
 use tokio::time::{Instant, timeout_at};
 
 use super::HandoverReason;
-use crate::marked::Mark;
+use crate::message_prefix::Mark;
 use crate::replica::Replica;
 
 /// The prefix of a leadership offer. The request holds the leader's list of preferred leaders, which must be empty or

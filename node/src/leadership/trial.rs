@@ -14,7 +14,7 @@ use sequencer::NodeId;
 use tokio::time::timeout;
 
 use super::decision::{TRIAL_BYTES_MAX, TrialPlan, TrialResult, TrialResults};
-use crate::marked::Mark;
+use crate::message_prefix::Mark;
 use crate::replica::Replica;
 
 /// The prefix of a [`ProgressRequest`] and of its response.

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::envelope::{Envelope, Fingerprint};
 use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers};
-use crate::greeting::{Greeting, StartupStage};
+use crate::handshake::{Greeting, StartupStage};
 
 /// How long a newly started node may take to respond.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);

@@ -16,7 +16,7 @@ const VERSION: u8 = 1;
 /// The maximum number of process starts in the record. More than two accumulate only while the node finds no leader, or
 /// before protocol 6.
 const STARTS_MAX: usize = 16;
-const _: () = assert!(STARTS_MAX >= 2, "the registered start is kept beside the current one");
+const _: () = assert!(STARTS_MAX >= 2, "the registered start is stored beside the current one");
 
 /// A node's persistent record of its cluster incarnation, its process starts and any exclusion.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

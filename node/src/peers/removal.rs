@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::envelope::Envelope;
 use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers, PeersState, follow_signed_changes};
-use crate::marked::Mark;
+use crate::message_prefix::Mark;
 
 /// The prefix of a removal inquiry. The request holds the number of the first signed change that the sender is missing.
 pub(crate) const MARK: Mark = Mark(b"\xffremoved?\x01");

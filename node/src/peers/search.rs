@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::envelope::Envelope;
 use super::{Exclusion, PeerState, Peers};
-use crate::greeting::Greeting;
+use crate::handshake::Greeting;
 
 /// How long a node may take to respond to a probe. An older binary first confirms its handshake with a majority, which
 /// takes up to a second.

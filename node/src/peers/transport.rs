@@ -182,7 +182,7 @@ impl Transport for Peers {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        assert_eq!(method, Method::Validate, "nodes are called by number");
+        assert_eq!(method, Method::Validate, "nodes are called by node id");
         let identity = &self.0.dependencies.identity;
         let body = if self.incarnation().is_some() { ValidateRequest::for_ledger(identity, &body) } else { body };
         self.0.dependencies.transport.call(to, method, body, timeout)

@@ -16,18 +16,18 @@ use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
 
 use super::{Replica, ReplicaInner};
 use crate::clocks::{ClockedTransport, Clocks};
+use crate::connectivity::{self, Paths};
 use crate::gateway::{Deliveries, Gateway, GatewayDependencies, GatewayOptions, Waiting};
 use crate::heads::Heads;
 use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
 use crate::leadership::{self, Demotion, TransferHistory};
-use crate::machine::LedgerMachine;
 use crate::network::LinkActivity;
-use crate::paths::{self, Paths};
 use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
+use crate::state_machine::LedgerMachine;
+use crate::state_transfer::{Fetcher, Vouching, VouchingDependencies};
 use crate::transaction_metrics::TransactionMetrics;
-use crate::vouching::{Fetcher, Vouching, VouchingDependencies};
 
 /// The options of a replica.
 #[derive(Debug, Clone)]
@@ -237,7 +237,7 @@ impl Replica {
         drop(seams::tasks::spawn(replica.clone().register()));
         drop(seams::tasks::spawn(replica.clone().publish_validator_set(cluster)));
         drop(seams::tasks::spawn(integrity::schedule_repairs(replica.clone(), entropy)));
-        drop(seams::tasks::spawn(paths::monitor(replica.clone())));
+        drop(seams::tasks::spawn(connectivity::monitor(replica.clone())));
         drop(seams::tasks::spawn(leadership::run(replica.clone())));
         Ok(replica)
     }

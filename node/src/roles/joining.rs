@@ -23,7 +23,7 @@ use seams::Transport;
 use service::settings::MemberList;
 use tokio::time::sleep;
 
-use crate::greeting::{Greeting, StartupStage, greet};
+use crate::handshake::{Greeting, StartupStage, greet};
 use crate::replica::Replica;
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -66,7 +66,9 @@ impl ConfiguredCluster {
                 self.node
             ),
             JoinDecision::Cluster { known: false } | JoinDecision::NoCluster => Ok(()),
-            JoinDecision::Unclear(_) => unreachable!("a node with an empty disk waits until the answer is clear"),
+            JoinDecision::Unclear(_) => {
+                unreachable!("a node with an empty disk waits until the responses are conclusive")
+            }
         }
     }
 

@@ -373,7 +373,7 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
         validation: ServiceOptions::default(),
         filter_bytes: config.filter_bytes,
         flush_size: FlushSize { rows: config.flush_rows, ..FlushSize::default() },
-        inline_entry_bytes_max: crate::machine::INLINE_BYTES_MAX,
+        inline_entry_bytes_max: crate::state_machine::INLINE_BYTES_MAX,
         protocol_newest: config.protocol_newest,
         accepted_day_ms: config.accepted_day_ms,
         accepted_state: config.accepted_state,
@@ -382,7 +382,7 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
         preferred_leaders: config.preferred_leaders.clone(),
     };
     let message_bytes_max = sequencer::Sequencer::message_bytes_max(&options.sequencer);
-    assert!(message_bytes_max < MESSAGE_BYTES_MAX, "what the order sends passes the network");
+    assert!(message_bytes_max < MESSAGE_BYTES_MAX, "the sequencer's messages fit the network's size limit");
     options
 }
 

@@ -262,10 +262,10 @@ impl Proofs for FaultyProxy {
         if let ProxyFault::Disconnects(batches) = self.fault {
             return Ok(Response::new(evidence.take(batches).boxed()));
         }
-        let lies = matches!(self.fault, ProxyFault::Lies);
+        let falsifies = matches!(self.fault, ProxyFault::Lies);
         let evidence = evidence.map(move |message| {
             let message = message?;
-            if !lies {
+            if !falsifies {
                 return Ok(message);
             }
             let mut record: BatchRecord = borsh::from_slice(&message.record).unwrap();

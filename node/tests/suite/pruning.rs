@@ -53,7 +53,9 @@ async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     let unspent = state.live_outputs();
     assert!(matches!(answer_to(&cluster, &first).await, Decision::Unknown(_)));
     // the client does not retry, because that would not help
-    let client::Outcome::Unknown { problem, .. } = client.submit(&first).await else { panic!("it was forgotten") };
+    let client::Outcome::Unknown { problem, .. } = client.submit(&first).await else {
+        panic!("the transaction was pruned")
+    };
     assert_eq!(problem.kind, ProblemKind::PositionUnavailable);
     assert_eq!(json::problem(&problem)["effect"], "unknown");
     assert_eq!(state.live_outputs(), unspent);

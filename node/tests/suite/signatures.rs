@@ -4,7 +4,7 @@ use client::{AuditFault, AuditOptions, AuditReport, AuditStart, Client, Consiste
 use ledger::batch::BatchRecord;
 use ledger::{ClusterId, RecordedOutcome, Rejection, Signature};
 use proto::ProblemKind;
-use test_cluster::liars::{replacing, signature_of, signed_again, start_lying_node};
+use test_cluster::byzantine::{replacing, signature_of, signed_again, start_lying_node};
 
 use crate::provers::{addresses, attested, configure, start, work};
 use crate::support::{CLUSTER, TestCluster, commit, eventually, in_time, issue, key};
@@ -84,8 +84,8 @@ async fn a_node_that_spoils_a_signature_is_named_and_nothing_is_refuted() {
         assert_eq!((liars(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
         assert!(report.lies[0].what.contains(&transaction.id().to_string()), "{}", report.lies[0]);
         assert_eq!((report.signatures, report.batches_attested_with_signatures), (5, newest));
-        let (record, lies) = client_of(given).compared_batch(batch).await.unwrap();
-        assert_eq!((record, lies.len()), (client.compared_batch(batch).await.unwrap().0, 1));
+        let (record, forgeries) = client_of(given).compared_batch(batch).await.unwrap();
+        assert_eq!((record, forgeries.len()), (client.compared_batch(batch).await.unwrap().0, 1));
     }
 }
 

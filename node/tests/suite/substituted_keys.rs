@@ -85,8 +85,8 @@ async fn assert_only_the_node_is_blamed(substitution: KeySubstitution) {
     assert_eq!(prover.metrics().faulty_nodes.into_keys().collect::<Vec<_>>(), alone);
     let report = audit(&cluster, tied, &[7]).await.unwrap();
     assert_eq!((liars(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
-    let (record, lies) = client_of(tied).compared_next_batch(&replay).await.unwrap();
-    assert_eq!((record, lies.len()), (client.compared_batch(batch).await.unwrap().0, 1));
+    let (record, forgeries) = client_of(tied).compared_next_batch(&replay).await.unwrap();
+    assert_eq!((record, forgeries.len()), (client.compared_batch(batch).await.unwrap().0, 1));
 
     let confirmed = [nodes[0].clone(), with_liar(&cluster, substitute).await.remove(0)];
     assert!(matches!(audit(&cluster, &confirmed, &[]).await, Err(AuditFault::Refuted { .. })));

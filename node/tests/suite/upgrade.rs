@@ -98,7 +98,7 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
                 assert!(refused.message.contains(&format!("node {other} supports only up to version 1")), "{refused}");
             }
         }
-        assert_eq!(active(&cluster), [old; 3], "an upgraded node goes on in the version in force");
+        assert_eq!(active(&cluster), [old; 3], "an upgraded node continues with the active version");
     }
     // the other nodes may not have confirmed the last restart yet
     let text = eventually(|| async { raise(&cluster, cluster.follower().await).await.ok() }).await;
@@ -107,7 +107,7 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
     assert!(raise(&cluster, 2).await.unwrap().contains("nothing to raise"));
     commit_something(&cluster.client()).await;
     stop.store(true, Ordering::Relaxed);
-    assert!(in_time(work).await.unwrap() > 3, "settlements went on");
+    assert!(in_time(work).await.unwrap() > 3, "settlements continued");
 
     // the old binary can no longer take part, and leaves the data intact
     cluster.stop_node(2).await;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::thread;
 
 use checker::archive::{Archive, OpenArchive};
-use checker::copy::{self, MemoryCopy};
+use checker::checkpoint::{self, MemoryCopy};
 use checker::{Frontier, Replay, ReplayCopy};
 use ledger::batch::BatchRecord;
 use ledger::identifier::tagged_hash;
@@ -146,7 +146,12 @@ impl ProverDirectory {
         let replay = match self.archiving {
             Some(archiving) => {
                 let archive = self.open_archive(archiving, None)?;
-                copy::read(File::open(file)?, &*archive)?.replay(self.cluster, 0, archive, archiving.recent_rows)?
+                checkpoint::read(File::open(file)?, &*archive)?.replay(
+                    self.cluster,
+                    0,
+                    archive,
+                    archiving.recent_rows,
+                )?
             }
             None => self.read_replay(file, 0)?,
         };
@@ -313,7 +318,7 @@ mod tests {
         let files = ProverDirectory::new(directory.path().to_owned(), cluster).with_archiving(Some(archiving));
         let (archive, mut bytes) = (FixedArchive { is_disk_full: false }, Vec::new());
         MemoryCopy::of(&Replay::genesis(cluster, 0, 1)).unwrap().write_with(&archive, &mut bytes).unwrap();
-        let copy = copy::read(bytes.as_slice(), &archive).unwrap();
+        let copy = checkpoint::read(bytes.as_slice(), &archive).unwrap();
         files.save_replay(&copy.replay(cluster, 1, Arc::new(archive), 1).unwrap()).unwrap();
 
         let restarted = files.newest_replay(0, 1).unwrap().unwrap();

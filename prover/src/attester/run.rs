@@ -7,7 +7,7 @@ use checker::attestation::{ATTESTATION_VERSION, Findings, ProofStatistics, Versi
 use checker::{CHECKER_VERSION, Statement, Verdict};
 use ledger::{ClusterId, Hash};
 
-use super::judge::Judged;
+use super::batch_checker::Judged;
 
 /// The number of batches at which a run is full. It is below an attestation's limit, to leave room for batches that are
 /// still being checked.

@@ -20,11 +20,11 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::batch_checker::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
 use super::continuity::{self, Continuity};
 use super::disputes::{Blame, Disputes};
 use super::files::ProverDirectory;
 use super::gaps::VerdictIndex;
-use super::judge::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
 use super::metrics::ProverState;
 use super::run::{self, UnattestedRun, withhold_words};
 use super::{AttesterDependencies, AttesterOptions, NodeClient};
@@ -777,8 +777,8 @@ mod tests {
         };
         assert_eq!(next(&[], &[]), 2);
         assert_eq!(next(&[], &[2, 3]), 0);
-        assert_eq!(next(&[0], &[2, 3]), 1, "nobody else answers");
-        assert_eq!(next(&[0], &[1, 2, 3]), 2, "perhaps one of them does again");
+        assert_eq!(next(&[0], &[2, 3]), 1, "no other node is reachable");
+        assert_eq!(next(&[0], &[1, 2, 3]), 2, "an unreachable node may have recovered");
         assert_eq!(next(&[2], &[]), 3);
         assert_eq!(next(&[0, 1, 2, 3], &[]), 1);
     }

@@ -13,10 +13,10 @@ use prover::{Pattern, Prover, ProverSettings};
 use z3::ast::Bool;
 
 use crate::fixture;
+use crate::forger::{self, Falsification, FalsifiedHistory};
 use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
-use crate::liar::{self, Falsification, FalsifiedHistory};
-use crate::scene::{Scene, lies};
+use crate::sample_history::{Scene, forgeries};
 use crate::support::key;
 
 /// A prover whose first attempt at every query reaches its resource limit at once.
@@ -128,7 +128,7 @@ fn no_obligation_is_vacuous() {
 fn every_constraint_is_needed_to_catch_some_lie() {
     let (scene, mut solver) = (Scene::new(), ObligationSolver::new(SolverSettings::default()));
     let claims: Vec<Vec<Pattern>> =
-        lies().iter().filter(|lie| lie.seen_by_solver).map(|lie| patterns(&(lie.tell)(&scene))).collect();
+        forgeries().iter().filter(|lie| lie.seen_by_solver).map(|lie| patterns(&(lie.tell)(&scene))).collect();
     let mut answers = std::collections::HashMap::new();
     let mut proves = |patterns: &[Pattern], without: Option<Invariant>| {
         patterns.iter().all(|pattern| {
@@ -167,7 +167,7 @@ proptest! {
         let FalsifiedHistory { replay, claims, .. } = FalsifiedHistory::new(&history, &changes, victim);
         let mut solver = ObligationSolver::new(SolverSettings::default());
         let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverAnswer::Proved;
-        let chunks = liar::chunks(&claims, &replay, 10);
+        let chunks = forger::chunks(&claims, &replay, 10);
         for full in Decomposition::of(&Vec::from_iter(&chunks), false, 1).audits {
             let mut are_proved = true;
             full.pattern.for_each_canonical(|pattern| are_proved &= is_proved(encode(pattern)));

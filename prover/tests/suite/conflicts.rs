@@ -16,7 +16,7 @@ use prover::{Prover, ProverSettings};
 use crate::exported::assert_other_solvers_agree;
 use crate::history::Batch;
 use crate::support::{Submitted, asset, identity, key, party};
-use crate::{fixture, liar};
+use crate::{fixture, forger};
 
 const NOW: LogTime = LogTime::from_unix_millis(1_000);
 const COMMITTED: RecordedOutcome = RecordedOutcome::Committed { chosen: Vec::new() };
@@ -97,7 +97,7 @@ impl Conflict {
         let pair = [claims.lines.first(), claims.lines.last()].map(|line| line.unwrap().record.transaction);
         let valid = fixture::chunks(&testimonies, CHUNK_TRANSACTIONS_MAX).0.split_off(1);
         falsify(&mut claims);
-        Self { pair, valid, falsified: liar::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
+        Self { pair, valid, falsified: forger::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
     }
 
     /// Builds a conflict with `distance` expired duplicates of `last` between the pair. They lengthen the history that

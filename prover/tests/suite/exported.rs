@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use checker::Chunk;
 use prover::export::{SmtFile, batch_file, pattern_files};
 
-use crate::scene::{Scene, lies};
+use crate::sample_history::{Scene, forgeries};
 
 /// Programs that read SMT-LIB 2 from standard input, with the arguments for it.
 const SOLVERS: [(&str, &[&str]); 2] = [("z3", &["-in"]), ("cvc5", &["--lang=smt2", "-"])];
@@ -55,7 +55,7 @@ fn other_solvers_answer_exported_obligations_as_the_library_does() {
     let mut sample = obligations(&scene.honest());
     let honest = sample.len();
     assert!(honest > 10);
-    for lie in lies().iter().filter(|lie| lie.seen_by_solver) {
+    for lie in forgeries().iter().filter(|lie| lie.seen_by_solver) {
         sample.extend(obligations(&(lie.tell)(&scene)));
     }
     let mut seen = std::collections::BTreeSet::new();
@@ -70,7 +70,7 @@ fn other_solvers_answer_exported_obligations_as_the_library_does() {
 #[test]
 fn the_file_of_a_batch_has_the_verdict_of_its_patterns() {
     let (scene, mut seen) = (Scene::new(), std::collections::BTreeSet::new());
-    for lie in lies() {
+    for lie in forgeries() {
         for batch in prover::batches(&(lie.tell)(&scene)).filter(|batch| seen.insert(Chunk::digest(batch.clone()))) {
             let is_proved = crate::honest::with_prover(|prover| prover.solve_batch(&batch, false)).verdict.is_proved();
             let answer = batch_file(&batch, &|_, _| ()).map_or("sat", |file| library(&file));

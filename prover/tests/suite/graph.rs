@@ -3,7 +3,7 @@
 use ledger::dependency::ConflictKind;
 use prover::graph::Graph;
 
-use crate::scene::{Scene, batch_chunks};
+use crate::sample_history::{Scene, batch_chunks};
 
 #[test]
 fn the_graph_of_a_contended_batch_shows_its_dependencies() {

@@ -1,7 +1,7 @@
 //! Tests the prover with true and false evidence of the real ledger.
 #![expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
-use testing::{fixture, history, liar, scene, support};
+use testing::{fixture, forger, history, sample_history, support};
 
 mod bounds;
 mod conflicts;
@@ -9,7 +9,7 @@ mod edges;
 mod exported;
 mod honest;
 mod lemmas;
-mod lies;
+mod forgeries;
 mod graph;
 mod table;
 mod policies;

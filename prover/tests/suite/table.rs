@@ -5,7 +5,7 @@ use checker::{Invariant, Verdict};
 use prover::{Prover, ProverSettings};
 
 use crate::fixture;
-use crate::scene::{Lie, Scene, lies};
+use crate::sample_history::{Lie, Scene, forgeries};
 
 /// A prover whose cache has every pattern of the true history, and that never audits.
 fn warm_prover(scene: &Scene) -> Prover {
@@ -33,7 +33,7 @@ fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
     let (scene, mut wrong) = (Scene::new(), Vec::new());
     let uncached = Prover::new(ProverSettings { cache_bytes_max: 0, ..ProverSettings::default() });
     for (cache, mut prover) in [("no", uncached), ("a warm", warm_prover(&scene))] {
-        for lie in lies() {
+        for lie in forgeries() {
             match by_solver(&mut prover, &(lie.tell)(&scene)) {
                 Verdict::Refuted(found) if lie.seen_by_solver && names_the_culprits(&scene, &lie, &found) => {}
                 // the solver assumes frontiers and the states before; the replay and the composer check them
@@ -51,7 +51,7 @@ fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
 fn no_lie_is_attested() {
     let scene = Scene::new();
     let mut prover = warm_prover(&scene);
-    for lie in lies() {
+    for lie in forgeries() {
         let mut replay = fixture::genesis();
         let chunks = (lie.tell)(&scene);
         let verdicts: Vec<Verdict> = chunks.iter().map(|chunk| prover.judge(chunk, &mut replay).verdict).collect();
@@ -63,7 +63,7 @@ fn no_lie_is_attested() {
 fn solver_and_checker_agree_on_what_is_violated() {
     let (scene, mut prover) = (Scene::new(), warm_prover(&Scene::new()));
     let about_value = [Invariant::Conservation, Invariant::Constraint, Invariant::Admission, Invariant::RealTime];
-    for lie in lies().into_iter().filter(|lie| about_value.contains(&lie.invariant) && lie.seen_by_solver) {
+    for lie in forgeries().into_iter().filter(|lie| about_value.contains(&lie.invariant) && lie.seen_by_solver) {
         match by_solver(&mut prover, &(lie.tell)(&scene)) {
             Verdict::Refuted(found) => assert_eq!(found.invariant, lie.invariant, "{}", lie.name),
             other => panic!("{}: {other}", lie.name),

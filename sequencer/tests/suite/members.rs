@@ -440,7 +440,7 @@ fn both_halves_commit(seed: u64) -> bool {
                 }
             }
         }
-        assert!(committed[1], "the majority of the members before goes on");
+        assert!(committed[1], "the majority of the previous members continues");
         committed == [true, true]
     })
 }
@@ -451,7 +451,7 @@ const SPLIT_SEEDS: u64 = 10;
 #[test]
 fn no_two_majorities_decide_while_the_members_change() {
     for seed in 0..SPLIT_SEEDS {
-        assert!(!both_halves_commit(seed), "seed {seed}: invariant 5: two orders were committed");
+        assert!(!both_halves_commit(seed), "seed {seed}: invariant 5: two diverging logs were committed");
     }
 }
 

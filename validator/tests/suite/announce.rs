@@ -57,7 +57,11 @@ async fn a_validator_is_known_while_it_announces_itself_and_no_longer() {
     let announcer = announcer(&network, &[hanging, node.clone()]);
     let announce_status = announcer.announce_status.clone();
     assert_eq!(announce_status.check_in_use(), Err("node-0:1: has not responded yet".to_owned()));
-    assert_eq!(AnnounceStatus::among(&[]).check_in_use(), Ok(()), "somebody else tells nodes of it");
+    assert_eq!(
+        AnnounceStatus::among(&[]).check_in_use(),
+        Ok(()),
+        "the nodes are configured with the validator's address"
+    );
     let announcing = tasks::spawn(announcer.run());
     sleep(Duration::from_secs(60)).await;
     assert_eq!(announce_status.check_in_use(), Ok(()));

@@ -90,7 +90,7 @@ async fn all_instances_of_a_validator_count_as_one_certificate() {
         assert_eq!(certify(&pool, 2, &[1, 2]).await.unwrap(), both);
     }
     let asked: u64 = calls(&network, 1).iter().chain(&calls(&network, 2)).sum();
-    assert_eq!(asked, 60, "nobody is asked in vain");
+    assert_eq!(asked, 60, "no call is redundant");
     let too_few = certify(&pool, 3, &[1, 2, 3]).await;
     assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 2, required: 3 }));
     // when one instance of each validator is slow, another instance responds instead, and late responses change nothing

@@ -195,7 +195,7 @@ async fn calls_that_fail_together_are_one_failure() {
 #[tokio::test(start_paused = true)]
 async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
     type Lie = (&'static str, fn(&mut ValidateReply), &'static str);
-    let lies: [Lie; 6] = [
+    let forgeries: [Lie; 6] = [
         (
             "a signature that is not its own",
             |reply| reply.certificate.signature = Signature::from_bytes([9; 64]),
@@ -231,7 +231,7 @@ async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
         ),
         ("no reason for a rejection", |reply| reply.rejections.clear(), "reasons"),
     ];
-    for (what, change, named_as) in lies {
+    for (what, change, named_as) in forgeries {
         let network = network(&[1, 2]);
         let pool = pool(&network, &[1, 2]);
         tamper(&network, 1, change);
@@ -299,7 +299,7 @@ async fn exactly_as_many_validators_are_asked_as_certificates_are_required() {
         let before: u64 = (1..=4).map(|number| network.calls(&address(number))).sum();
         certify(&pool, &set(epoch, required, &[1, 2, 3, 4])).await.unwrap();
         let after: u64 = (1..=4).map(|number| network.calls(&address(number))).sum();
-        assert_eq!(after - before, u64::from(required), "nobody is asked in vain");
+        assert_eq!(after - before, u64::from(required), "no call is redundant");
     }
     let too_few = certify(&pool, &set(5, 5, &[1, 2, 3, 4])).await;
     assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 4, required: 5 }));

@@ -7,9 +7,9 @@ use tokio::time::{Instant, sleep};
 use super::LiveNemesis;
 use crate::check::CheckResults;
 use crate::check::availability::{AvailabilityWindow, has_connected_majority};
-use crate::dice::lock;
 use crate::live::name;
 use crate::live::network::LinkEnd;
+use crate::rng::lock;
 
 /// How long the next fault waits for nodes to catch up, or for the workloads to commit.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,9 +10,9 @@ use tokio::time::{sleep, timeout};
 use super::LiveNemesis;
 use crate::check::CheckResults;
 use crate::check::progress::RequiredProgress;
-use crate::dice::lock;
 use crate::impairments::{Impairments, PAUSE_INTERVAL};
 use crate::live::links::node_number;
+use crate::rng::lock;
 
 /// The minimum duration of an impairment: long enough for the leader, and then its successor, to step down.
 const DURATION_MIN: Duration = Duration::from_secs(8);

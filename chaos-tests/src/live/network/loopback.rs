@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Mutex;
 
 use super::{LinkEnd, ProcessAddresses};
-use crate::dice::lock;
+use crate::rng::lock;
 
 /// The loopback network, which identifies link ends by process id.
 #[derive(Debug, Default)]

@@ -26,7 +26,7 @@ use std::sync::Mutex;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::{LinkEnd, ProcessAddresses};
-use crate::dice::lock;
+use crate::rng::lock;
 
 /// The address from which the runner connects to processes directly, bypassing the proxies.
 const HUB: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{SimArchive, StoreCondition};
 use crate::check::Property;
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::options::SimulationOptions;

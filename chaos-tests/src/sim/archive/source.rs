@@ -35,7 +35,7 @@ impl SimBackupNode {
         let api = SimNodeApi::new(network, cluster, &address(), id);
         let client = Client::builder().node(Arc::new(api.clone())).deadline(CALL_TIMEOUT);
         let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.branch()));
-        Self { name: format!("node {id}"), api, client: client.connect().expect("it has one node") }
+        Self { name: format!("node {id}"), api, client: client.connect().expect("the client has one node") }
     }
 
     /// Fetches the cluster information. Unlike the client, which would retry, this fails immediately if the node is not

@@ -14,7 +14,7 @@ use object_store::{
 };
 use tokio::time::sleep;
 
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 
 const LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(25);
 /// The share of writes that fail under [`StoreCondition::LosingResponses`], in thousandths.

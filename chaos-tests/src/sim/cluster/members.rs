@@ -9,7 +9,7 @@ use sequencer::{MemberFault, NodeId};
 use tokio::time::sleep;
 
 use super::SimCluster;
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::world::TraceEvent;
 
 /// A change of the cluster's membership.

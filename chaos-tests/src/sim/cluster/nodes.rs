@@ -22,7 +22,7 @@ use validator::{PoolOptions, ServiceOptions};
 
 use super::{CLUSTER_NAME, SimCluster, first_address};
 use crate::check::Property;
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::network::NodeIdentity;
 use crate::sim::workers::SimWorkers;
@@ -210,7 +210,7 @@ impl SimCluster {
             flush_size,
             filter_bytes: state::FILTER_BYTES_DEFAULT,
             // replicas that prepare entries ahead have to agree with those that do not
-            inline_entry_bytes_max: if id == 1 { node::machine::INLINE_BYTES_MAX } else { 0 },
+            inline_entry_bytes_max: if id == 1 { node::state_machine::INLINE_BYTES_MAX } else { 0 },
             protocol_newest,
             accepted_day_ms: None,
             preferred_leaders: options.preferred_leaders.clone(),

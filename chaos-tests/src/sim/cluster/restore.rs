@@ -9,7 +9,7 @@ use state::LedgerState;
 use storage::LogEngine;
 
 use super::SimCluster;
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::disk::SimDisk;
 
 impl SimCluster {

@@ -11,9 +11,9 @@ use seams::{Address, Inline, TaskGroup};
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 use super::SimCluster;
-use crate::dice::lock;
+use crate::rng::lock;
+use crate::sim::byzantine::{LyingValidator, ValidatorLie};
 use crate::sim::delay::DelayedService;
-use crate::sim::liars::{LyingValidator, ValidatorLie};
 use crate::sim::world::TraceEvent;
 
 /// Index of the Byzantine validator, if the run has one.

@@ -10,14 +10,14 @@ use ledger::{AssetDescription, Quantity};
 use proto::ProblemKind;
 use tokio::time::sleep;
 
-use super::answers::{Attempt, Auditor, Shown};
 use super::hosts::DeskHost;
 use super::orders::{
     BOND, CASH, DECIMALS, DESCRIBED_LATE, FirmOrder, OrderStep, Trader, UNISSUED, WrittenAmount, asset, symbols,
 };
+use super::responses::{Attempt, Auditor, Shown};
 use super::venue::{Era, LedgerMoment};
 use crate::check::Property;
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 
 /// Each trader's initial balance of each asset, written without a decimal point.
 const FUNDS: u64 = 1_000_000;

@@ -11,19 +11,19 @@
 //! Faults that roll back a desk or the ledger are injected in a second phase, `stops`, which has two desks with the
 //! same keys. A third phase, `rotations`, rotates those keys.
 
-mod written;
+mod requests;
 mod transfers;
 mod model;
 mod views;
-mod clerks;
-mod scenes;
+mod users;
+mod scenarios;
 mod statements;
 mod close;
-mod twins;
+mod shared_keys;
 mod stops;
 mod holds;
 mod rotations;
 mod run;
 
+pub(super) use requests::SYMBOLS;
 pub(in crate::sim) use run::run;
-pub(super) use written::SYMBOLS;

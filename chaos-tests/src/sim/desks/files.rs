@@ -9,11 +9,11 @@ use desk_engine::{Engine, FileOptions, KeyOwner, LineReport, LineStatus, Settlem
 use futures::{StreamExt, stream};
 use tokio::time::sleep;
 
-use super::answers::{Attempt, Shown};
 use super::books::Booking;
 use super::callers::Callers;
 use super::hosts::DeskHost;
 use super::orders::{FirmOrder, OrderStep, Trader};
+use super::responses::{Attempt, Shown};
 use super::venue::Era;
 use crate::check::Property;
 

@@ -16,7 +16,7 @@ use super::day;
 use super::orders::{Trader, asset, symbols};
 use super::venue::Venue;
 use crate::check::Property;
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::clock::NodeClock;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -155,7 +155,7 @@ impl DeskHost {
 
     /// A new client on this machine.
     pub(super) fn client(&self) -> Client {
-        self.configure(Client::builder().sign_observed_head(true)).connect().expect("it has endpoints")
+        self.configure(Client::builder().sign_observed_head(true)).connect().expect("the client has endpoints")
     }
 
     pub(super) fn configure(&self, client: ClientBuilder) -> ClientBuilder {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::hosts::DeskHost;
 use super::venue::Venue;
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::options::SimulationOptions;

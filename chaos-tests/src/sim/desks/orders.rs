@@ -7,7 +7,7 @@ use desk_engine::Instruction;
 use ledger::{AssetType, Party};
 use serde_json::json;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The number of decimals in every asset description.
 pub(super) const DECIMALS: u8 = 2;

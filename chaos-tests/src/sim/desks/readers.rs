@@ -10,11 +10,11 @@ use desk_engine::{
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
-use super::answers::Shown;
 use super::books::{Booking, Books, Sums};
 use super::callers::Callers;
 use super::hosts::DeskHost;
 use super::orders::Trader;
+use super::responses::Shown;
 use super::venue::Era;
 use crate::check::Property;
 

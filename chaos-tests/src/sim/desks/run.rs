@@ -8,12 +8,12 @@ use ledger::protocol::Protocol;
 use state::FlushSize;
 use tokio::time::{sleep, timeout};
 
-use super::answers::Auditor;
 use super::callers::Callers;
 use super::hosts::DeskHost;
 use super::nemesis::DeskNemesis;
 use super::orders::{OrderStep, Trader};
 use super::readers::{self, EventReader};
+use super::responses::Auditor;
 use super::venue::Venue;
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;

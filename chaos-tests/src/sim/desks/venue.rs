@@ -8,7 +8,7 @@ use sequencer::NodeId;
 use tokio::time::{Duration, Instant};
 
 use super::books::Books;
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::cluster::{ClusterOptions, SimCluster};
 use crate::sim::disk::SimDisk;
 use crate::sim::network::SimNetwork;
@@ -86,7 +86,7 @@ impl Venue {
 
     /// Calls `read` with the current incarnation.
     pub(super) fn present<T>(&self, read: impl FnOnce(&Era) -> T) -> T {
-        read(lock(&self.eras).last().expect("a venue begins with an era"))
+        read(lock(&self.eras).last().expect("a venue has at least one incarnation"))
     }
 
     pub(super) fn now(&self) -> LedgerMoment {

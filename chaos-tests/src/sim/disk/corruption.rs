@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use storage::{StorageFault, Table};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The effect of a corrupt file. Every kind also fails the checksum of the whole file.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

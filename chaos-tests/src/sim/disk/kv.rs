@@ -15,7 +15,7 @@ use storage::{
 
 use self::snapshot::{CONTENT, SimSnapshot, SimSnapshotSink};
 use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUBBED_BYTES, survivors};
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::Simulation;
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::{DiskConditions, DiskPart, SCRUBBED_BYTES, survivors};
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -193,7 +193,7 @@ impl LogMedium {
         let found = storage::log::read_back_torn(batch.ops(), salt, |sector| reached >> (sector % 64) & 1 == 1);
         assert!(
             found.as_deref().is_none_or(|found| found == batch.ops()),
-            "a torn write passes for another: {found:?}"
+            "a torn write was read back as a different batch: {found:?}"
         );
         found.is_some()
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{ScheduledFault, SimNemesis};
 use crate::check::CheckResults;
 use crate::check::availability::{AvailabilityMonitor, has_connected_majority};
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::fault::SimFault;

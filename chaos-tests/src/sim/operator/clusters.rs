@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 use super::{COMMAND_TIMEOUT, Operator};
 use crate::check::Property;
 use crate::sim::disk::SimDisk;
+use crate::sim::foreign_nodes::{Stray, StrayOptions};
 use crate::sim::network::NodeIdentity;
-use crate::sim::strays::{Stray, StrayOptions};
 
 /// A wait that is longer than a few syncs of a healthy disk.
 const SYNCED_AFTER: Duration = Duration::from_millis(20);

@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use super::Operator;
 use crate::check::Property;
 use crate::sim::disk::SimDisk;
+use crate::sim::foreign_nodes::StrayOptions;
 use crate::sim::network::{NodeIdentity, Witnesses};
-use crate::sim::strays::StrayOptions;
 
 /// A node id that no member ever has.
 const NEW_NUMBER: NodeId = 50;

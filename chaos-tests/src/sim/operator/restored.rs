@@ -20,10 +20,10 @@ use super::{COMMAND_TIMEOUT, Operator};
 use crate::check::Property;
 use crate::check::governance::GovernanceModel;
 use crate::sim::clock::NodeClock;
+use crate::sim::foreign_nodes::{Stray, StrayOptions};
 use crate::sim::governors::prepare;
-use crate::sim::intruder::{bundle_of, passed};
 use crate::sim::network::NodeIdentity;
-use crate::sim::strays::{Stray, StrayOptions};
+use crate::sim::unknown_peer::{bundle_of, passed};
 use crate::workload::WorkloadMarket;
 
 /// How long a restored ledger may take to serve, when no fault is active. Validators have to find it first.

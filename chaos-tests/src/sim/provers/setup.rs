@@ -14,7 +14,7 @@ use seams::Address;
 use tokio::time::sleep;
 
 use super::{INTERVAL, ProverHost, Provers, ProversInner};
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::cluster::{ProverKey, SimCluster};
 
 /// The settings of a prover's next start.

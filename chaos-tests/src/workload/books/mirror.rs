@@ -9,7 +9,7 @@ use ledger::Party;
 
 use super::Session;
 use crate::check::{CheckResults, Property};
-use crate::dice::lock;
+use crate::rng::lock;
 
 #[derive(Default)]
 pub(super) struct Mirror {

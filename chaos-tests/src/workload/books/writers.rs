@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{CALL_TIMEOUT, Session};
 use crate::check::Property;
-use crate::dice::lock;
+use crate::rng::lock;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WriteKind {

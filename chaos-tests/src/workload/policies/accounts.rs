@@ -11,7 +11,7 @@ use super::THINK_TIME;
 use super::connection::{PolicyConnection, asset};
 use super::keys::PartyKeys;
 use super::owner::Owner;
-use crate::dice::lock;
+use crate::rng::lock;
 
 const FUNDS: Quantity = Quantity::new(1_000_000_000);
 /// The validity period of an offer. It is short, so that an offer that a rotation has invalidated expires within a run.

@@ -21,9 +21,9 @@ use proto::wire;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::keys::{KeyRing, PartyKeys};
-use crate::dice::{Dice, lock};
 use crate::history::policies::{Attempt, PolicyHistory, PolicyRead, SentTransaction};
 use crate::recording::{RecordingNode, SubmissionJournal};
+use crate::rng::{Dice, lock};
 use crate::workload::decoded;
 
 /// How long the client waits for a response. `NODE_TIMEOUT_MS` is the slightly shorter timeout that it sends to the

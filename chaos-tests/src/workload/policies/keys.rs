@@ -10,7 +10,7 @@ use ledger::policy::{
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Body, Party, Signature, UnsignedPass};
 
-use crate::dice::{Dice, lock};
+use crate::rng::{Dice, lock};
 
 /// The keys with which a client signs for a party, and the policy that it names.
 #[derive(Debug, Clone)]

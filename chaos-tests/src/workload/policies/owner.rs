@@ -14,7 +14,7 @@ use ledger::{AtomicGroupId, Body, Party};
 
 use super::connection::PolicyConnection;
 use super::keys::PartyKeys;
-use crate::dice::lock;
+use crate::rng::lock;
 
 /// A sequence of requests that leaves no recovery pending.
 #[derive(Debug, Clone, Copy)]

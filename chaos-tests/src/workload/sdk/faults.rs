@@ -8,8 +8,8 @@ use conformance::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::pool::{ClientPool, ClientProcess, HOSTS, SPARE_HOST};
-use crate::dice::Dice;
 use crate::history::sdk::SdkRequest;
+use crate::rng::Dice;
 
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(1_000);
 /// How long a process is paused. The upper end exceeds the timeout of a call.

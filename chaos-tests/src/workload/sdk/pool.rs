@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::faults::ClientFault;
-use crate::dice::{Dice, lock};
 use crate::history::sdk::{SdkCall, SdkRequest, SdkResult};
+use crate::rng::{Dice, lock};
 
 /// The timeout of the SDK's calls. Many faults last longer, so that outcomes are often unknown.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -10,9 +10,9 @@ use tokio::time::sleep;
 
 use super::pool::{ClientPool, RETRY_PAUSE};
 use crate::check::sdk::OFFER_EXPIRED;
-use crate::dice::Dice;
 use crate::history::sdk::SdkMethod::{self, *};
 use crate::history::sdk::{SdkAmount, SdkRequest, SdkResult, SdkTransfer};
+use crate::rng::Dice;
 
 /// The workload's assets. Traders have plenty of cash and bonds, but gold is scarce.
 pub(super) const SYMBOLS: [&str; 3] = [CASH, BOND, GOLD];

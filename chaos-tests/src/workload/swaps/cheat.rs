@@ -6,7 +6,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::view::LiveOutput;
 use ledger::{Body, Contract, Intent, Note, Party, Position, Quantity, ReferenceTarget};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 #[derive(Debug)]
 pub(super) struct Cheat {

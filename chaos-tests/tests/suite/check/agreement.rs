@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chaos_tests::check::{Property, order, registers};
-use chaos_tests::dice::Dice;
 use chaos_tests::history::{ClientCall, Operation, ReportedOutcome};
+use chaos_tests::rng::Dice;
 use ledger::{Limits, Party, RecordedOutcome, Rejection};
 
-use super::scene::RecordedRun;
+use super::recorded_run::RecordedRun;
 
 /// A way to falsify a correct history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chaos_tests::check::{registers, to_registers_edn};
 use chaos_tests::history::{ClientCall, Operation, to_edn, to_json_lines};
 
-use super::scene::RecordedRun;
+use super::recorded_run::RecordedRun;
 
 #[tokio::test]
 async fn an_exported_history_pairs_each_invocation_with_one_completion() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chaos_tests::check::linearizability::{Interval, Object, Search, search};
 use chaos_tests::check::registers::{Register, RegisterCall};
-use chaos_tests::dice::Dice;
+use chaos_tests::rng::Dice;
 use ledger::OutputId;
 
 fn value(number: u64) -> OutputId {

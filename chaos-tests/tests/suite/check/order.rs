@@ -5,7 +5,7 @@ use chaos_tests::history::{ClientCall, Level, Operation, ReportedOutcome};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, RecordedOutcome, Rejection};
 
-use super::scene::RecordedRun;
+use super::recorded_run::RecordedRun;
 
 async fn scene() -> (RecordedRun, Vec<Operation>) {
     let scene = RecordedRun::play(7, 150).await;

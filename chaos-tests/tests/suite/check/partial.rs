@@ -8,7 +8,7 @@ use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, RecordedOutcome, Rejection};
 
-use super::scene::RecordedRun;
+use super::recorded_run::RecordedRun;
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use chaos_tests::sim::clock::NodeClock;
 use chaos_tests::sim::disk::{CorruptFile, Corruption, SimDisk};
 use ledger::identifier::canonical_bytes;
-use ledger::pass::UnsignedPass;
 use ledger::policy::{
     Authorization, Policy, PolicyAction, PolicyChange, PolicyId, Quorum, ReadCredential, SignedPolicyChange,
     authorization_message,
 };
+use ledger::read_credential::UnsignedPass;
 use ledger::setting::Setting;
 use ledger::signature::SigningKey;
 use ledger::transaction::{ReceivedTransaction, SupplyChange};

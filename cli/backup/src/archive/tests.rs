@@ -22,7 +22,7 @@ use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore};
 
 use crate::log::{LogObject, batches_of, name};
-use crate::seal::Seal;
+use crate::protection::Seal;
 use crate::store::{Objects, Request};
 use crate::{ArchiveReader, Repository, SearchKey};
 

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::clusters::Sender;
 use super::{BackupSimulation, MINUTE, SharedSimulation};
 use crate::log::LogObject;
+use crate::protection::Seal;
 use crate::repository::DESCRIPTION;
-use crate::seal::Seal;
 use crate::store::{Objects, Request};
 use crate::{Repository, RepositoryFault};
 

@@ -80,7 +80,11 @@ async fn settlements_that_cannot_start_count_as_pushed_back() {
     let (traded, report) = offer(market, &client).await;
     let offered = report.offered.unwrap();
     assert_eq!((offered.settlements, offered.pushed_back, report.settlements_committed), (200, 200, 0));
-    assert_eq!((traded.problems, traded.acknowledged.len()), (Vec::<String>::new(), 2), "refused pairs stay sound");
+    assert_eq!(
+        (traded.problems, traded.acknowledged.len()),
+        (Vec::<String>::new(), 2),
+        "refused pairs remain usable"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ mod edit;
 mod prepare;
 mod nodes;
 mod file;
-mod words;
+mod description;
 mod risks;
 mod sign;
 mod submit;

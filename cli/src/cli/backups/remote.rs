@@ -52,7 +52,11 @@ impl RemoteNode {
     /// Creates a fresh client on the same connection. The client has no cached ledger identity, because the repository
     /// decides which ledger is correct.
     fn client(&self) -> Client {
-        Client::builder().node(Arc::clone(&self.api)).contact(Duration::ZERO).connect().expect("it has one node")
+        Client::builder()
+            .node(Arc::clone(&self.api))
+            .contact(Duration::ZERO)
+            .connect()
+            .expect("the client has one node")
     }
 }
 

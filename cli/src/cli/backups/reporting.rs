@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use ::backup::BackupMetrics;
-use ::node::api::checkup::{BACKUP_REPORT_INTERVAL, health_details, millis};
+use ::node::api::diagnostics::{BACKUP_REPORT_INTERVAL, health_details, millis};
 use client::Access;
 use futures::future::join_all;
 use proto::wire;

@@ -17,7 +17,7 @@ use launcher::Topology;
 use super::ReportArguments;
 use super::run::{self, RunOptions, TargetCluster};
 use crate::cli::endpoints::TlsArgs;
-use crate::cli::{fresh_run, output, typed};
+use crate::cli::{fresh_run, output, parsers};
 
 /// The minimum and maximum default number of pairs in an open loop. Within these bounds, the default covers one second
 /// of arrivals. Fewer pairs would limit the rate when latency is low, and funding more pairs would take longer than the
@@ -54,10 +54,10 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct LoadArguments {
     /// How long to measure, in seconds
-    #[arg(long, default_value_t = 20, value_parser = typed::seconds(1..=86_400))]
+    #[arg(long, default_value_t = 20, value_parser = parsers::seconds(1..=86_400))]
     duration: u64,
     /// How long to run the load before measuring, in seconds
-    #[arg(long, default_value_t = 2, value_parser = typed::seconds(0..=3_600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(0..=3_600))]
     warm_up: u64,
     /// Closed loop: settlements in flight, which is the number of pairs that trade at the same time
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..=100_000))]
@@ -93,7 +93,7 @@ pub(crate) struct LoadArguments {
     #[arg(long, default_value_t = 0, value_parser = value_parser!(u64).range(..=10_000_000))]
     idle_policies: u64,
     /// Nodes of a running cluster, separated by commas
-    #[arg(long, alias = "endpoint", value_parser = typed::address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers", "rtt", "bandwidth"])]
+    #[arg(long, alias = "endpoint", value_parser = parsers::address, value_delimiter = ',', conflicts_with_all = ["nodes", "validators", "provers", "rtt", "bandwidth"])]
     endpoints: Vec<String>,
     #[command(flatten)]
     tls_files: TlsArgs,

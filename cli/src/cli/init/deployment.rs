@@ -20,7 +20,7 @@ use crate::cli::backups::log_retention;
 use crate::cli::doctor::Check;
 use crate::cli::endpoints::Endpoints;
 use crate::cli::governor_key::GovernorKey;
-use crate::cli::typed;
+use crate::cli::parsers;
 
 pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
 /// The format version of `deployment.toml`.
@@ -117,7 +117,7 @@ impl Deployment {
         }
         for endpoint in &self.endpoints {
             ensure!(
-                has_only(endpoint, "-_./:[]") && typed::address(endpoint).is_ok(),
+                has_only(endpoint, "-_./:[]") && parsers::address(endpoint).is_ok(),
                 "{endpoint:?} in `endpoints` is not an address: write HOST:PORT"
             );
         }
@@ -232,7 +232,7 @@ impl Deployment {
         let time =
             humantime::parse_duration(&self.keep_history).ok().filter(|_| !self.keep_history.ends_with(['m', 'M']));
         let shortest = Duration::from_millis(KEEP_HISTORY_MS_MIN);
-        let time = time.filter(|time| *time >= shortest && typed::bounded(*time).is_ok());
+        let time = time.filter(|time| *time >= shortest && parsers::bounded(*time).is_ok());
         time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days (not `m`: write min or month), from {shortest:?} to a million years, or `everything`")).map(Some)
     }
 

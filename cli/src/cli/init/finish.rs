@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ::node::api::checkup::millis;
+use ::node::api::diagnostics::millis;
 use anyhow::{bail, ensure};
 use client::Key;
 use ledger::Party;

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::node::api::checkup::health_details;
+use ::node::api::diagnostics::health_details;
 use anyhow::ensure;
 use client::archive::LogArchive;
 use client::{Client, Consistency, LedgerApi, TlsIdentity};

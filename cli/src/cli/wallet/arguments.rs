@@ -14,7 +14,7 @@ use super::request::RequestCommand;
 use super::settle;
 use super::swap::SwapCommand;
 use crate::cli::endpoints::NamedEndpoints;
-use crate::cli::typed;
+use crate::cli::parsers;
 
 /// Issue, transfer and swap assets with one party's key.
 #[derive(Debug, Args)]
@@ -66,7 +66,7 @@ pub(crate) struct WalletArguments {
     #[arg(long, value_name = "FILE", global = true)]
     pub(super) prepare: Option<PathBuf>,
     /// How long a prepared transaction stays valid [default: 12h, or the ledger's maximum if that is shorter]
-    #[arg(long, value_name = "TIME", value_parser = typed::expiry, global = true)]
+    #[arg(long, value_name = "TIME", value_parser = parsers::expiry, global = true)]
     pub(super) submit_within: Option<Duration>,
     /// Address book file with the names of parties and assets [default: address-book.toml next to the key file]
     #[arg(long, env = "SERIATIM_ADDRESS_BOOK", value_name = "FILE", global = true)]
@@ -174,7 +174,7 @@ pub(super) enum WalletCommand {
     /// move funds, and only a change of the party's policy revokes it. The wallet's own commands do not need one.
     Pass {
         /// How long the credential is valid, at most 24h
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::typed::expiry)]
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = crate::cli::parsers::expiry)]
         valid_for: std::time::Duration,
     },
     /// Print this party's balances
@@ -248,7 +248,7 @@ pub(super) enum WalletCommand {
         receive_asset: String,
         /// Time until the proposal expires and can no longer settle, such as 2min; a number without a unit means seconds
         /// [default: 1h, counted from the request's expiry with --prepare]
-        #[arg(long, value_name = "TIME", value_parser = typed::expiry)]
+        #[arg(long, value_name = "TIME", value_parser = parsers::expiry)]
         expires_in: Option<Duration>,
         #[command(flatten)]
         given: ReferenceOption,

@@ -23,8 +23,8 @@ use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::task::spawn_blocking;
 
+use super::file_questions::{ask, printable, question_text};
 use super::keyring::Keyring;
-use super::questions::{ask, printable, question_text};
 use crate::cli::output::refuse_key_file;
 use crate::cli::progress;
 use crate::cli::signals::{INTERRUPTED, asked_to_stop};

@@ -7,7 +7,7 @@ use client::{Account, Consistency, Key, UndescribedUse};
 use ledger::Quantity;
 
 use super::basics::{errors, run, seriatim, text};
-use super::first_day::Wallets;
+use super::getting_started::Wallets;
 use super::support::{TestCluster, eventually};
 
 /// Runs a command line in a pseudo-terminal and types `input`. Returns whether the command succeeded, and its output.

@@ -271,7 +271,7 @@ fn a_command_that_is_process_1_ends_when_it_is_told_to() {
         }
         if Instant::now() > deadline {
             outside.kill().unwrap();
-            panic!("it goes on");
+            panic!("the command did not exit");
         }
         std::thread::sleep(Duration::from_millis(50));
     }

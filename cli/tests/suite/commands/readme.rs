@@ -64,7 +64,7 @@ impl Terminal {
         let mut output_text = Vec::new();
         while !output_text.last().is_some_and(|line: &String| line.contains(words)) {
             let line = self.screen.recv_timeout(LINE_TIMEOUT);
-            output_text.push(line.unwrap_or_else(|_| panic!("nobody said {words} after {output_text:?}")));
+            output_text.push(line.unwrap_or_else(|_| panic!("no output contained {words} after {output_text:?}")));
         }
         output_text
     }

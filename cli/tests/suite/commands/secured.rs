@@ -193,7 +193,10 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
         // The command waits only briefly for a response, which it prints. The first response must be positive.
         let probed = eventually(|| async { Some(run(&ready).await).filter(|output| !output.stdout.is_empty()) }).await;
         assert!(probed.status.success(), "`dev` waits until {http} is ready: {probed:?}");
-        assert!(!run(&["health", "live", "--http", http]).await.status.success(), "plain text is not answered");
+        assert!(
+            !run(&["health", "live", "--http", http]).await.status.success(),
+            "a plain-text request gets no response"
+        );
     }
     check_support_bundle(&dev.printed, &certificates).await;
     // a wallet command without a certificate, with an https endpoint

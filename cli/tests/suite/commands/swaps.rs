@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::basics::{errors, text};
-use super::first_day::Wallets;
+use super::getting_started::Wallets;
 use super::support::{TestCluster, eventually};
 use super::verdicts::{funded, verify};
 

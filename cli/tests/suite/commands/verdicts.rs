@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::basics::{errors, run, text};
-use super::first_day::Wallets;
+use super::getting_started::Wallets;
 use super::support::{CLUSTER, TestCluster, eventually};
 
 /// Runs `seriatim verify`, and returns whether it succeeded and all of its output.

@@ -84,7 +84,7 @@ pub(crate) fn get(address: &str, path: &str) -> Option<String> {
 pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < TIMEOUT, "waited in vain until {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -65,7 +65,7 @@ impl Scrape {
         };
         let labels: BTreeMap<_, _> = labels.map(pair).collect();
         let family = self.families.last_mut().unwrap();
-        assert!(name.starts_with(&family.name), "{name} stands with {}", family.name);
+        assert!(name.starts_with(&family.name), "{name} is listed under {}", family.name);
         family.labels.extend(labels.keys().filter(|label| *label != "le").cloned());
         self.samples.push(MetricSample { name: name.to_owned(), labels, value: value.parse().unwrap() });
     }

@@ -104,7 +104,7 @@ fn listening(log: &mut impl BufRead) -> String {
     let mut reported = String::new();
     loop {
         let mut line = String::new();
-        assert!(log.read_line(&mut line).unwrap() > 0, "Prometheus ended:\n{reported}");
+        assert!(log.read_line(&mut line).unwrap() > 0, "Prometheus exited:\n{reported}");
         if let Ok(entry) = serde_json::from_str::<Value>(&line)
             && entry["msg"] == "Listening on"
         {

@@ -200,7 +200,7 @@ fn a_collector_that_never_answers_delays_no_settlement() {
     wait_until("spans are dropped", || spans(node, "dropped") > 0.0);
     let committed = || metrics(node).sum("seriatim_ordered_transactions_total", &[("outcome", "committed")]);
     let before = committed();
-    wait_until("settlements go on", || committed() > before + 500.0);
+    wait_until("settlements continue", || committed() > before + 500.0);
     let queued = metrics(node).sum("seriatim_trace_spans_queued", &[]);
     assert!(queued <= 64.0, "{queued} spans are held");
     assert!(spans(node, "sent") < 0.5);

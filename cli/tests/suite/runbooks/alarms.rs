@@ -9,7 +9,7 @@ use ledger::ClusterId;
 use serde_json::Value;
 
 use super::clients::{eventually, in_time};
-use super::stage::{LEDGER, Running, Stage, errors, http_get};
+use super::runner::{LEDGER, Running, Stage, errors, http_get};
 
 /// The letter of the host on which the prover runs.
 pub(crate) const PROVER: char = 'f';

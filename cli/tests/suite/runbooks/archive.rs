@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::clients::{eventually, key};
+use super::runner::{Stage, errors};
 use super::single::{has_pruned, warns};
-use super::stage::{Stage, errors};
-use crate::hardship::disks::SmallDisk;
+use crate::resilience::disks::SmallDisk;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/archive.md");
 const RUN: &str =

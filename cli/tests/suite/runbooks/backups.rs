@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, BackgroundLoad, assert_outcomes_unchanged, commit_with_retries, total_held};
-use super::stage::{Host, LEDGER, PROGRAM, Running, Stage, errors, http_get, run, seriatim};
+use super::runner::{Host, LEDGER, PROGRAM, Running, Stage, errors, http_get, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Take a backup", "Restore"];

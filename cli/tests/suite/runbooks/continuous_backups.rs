@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::clients::{eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, commit_with_retries};
-use super::stage::{Running, Stage, errors, http_get};
+use super::runner::{Running, Stage, errors, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];

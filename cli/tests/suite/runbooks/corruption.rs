@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::clients::{commit_something, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::stage::{Stage, errors, http_get, run};
+use super::runner::{Stage, errors, http_get, run};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/corruption.md");
 const SCRUB: &str = "seriatim admin scrub --endpoint a:7400";

@@ -17,7 +17,7 @@ use super::alarms::{
 };
 use super::clients::{asset, commit_something, eventually, in_time, key};
 use super::roles::{key_file, wait_for_node_keys};
-use super::stage::{Running, Stage, http_get};
+use super::runner::{Running, Stage, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
 const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is wrong"];

@@ -7,7 +7,7 @@ use std::process::Output;
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::stage::{Running, Stage, errors, run};
+use super::runner::{Running, Stage, errors, run};
 
 struct Site {
     stage: Stage,

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::clients::{commit_something, eventually};
 use super::governors::{done, public_key, sign};
 use super::load::assert_same_ledger;
-use super::stage::{LEDGER, Stage, errors, http_get, seriatim};
+use super::runner::{LEDGER, Stage, errors, http_get, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore a ledger with governors"];

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::clients::{commit_something, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::stage::{LEDGER, Running, Stage, errors, http_get, run, seriatim};
+use super::runner::{LEDGER, Running, Stage, errors, http_get, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
 const FILES: [&str; 9] =

@@ -11,7 +11,7 @@ use client::party_file::PartyFile;
 use serde_json::Value;
 
 use super::restore_hold::{attempt, json, spawn};
-use super::stage::{Running, Stage};
+use super::runner::{Running, Stage};
 use Step::*;
 
 #[derive(Debug, Clone, Copy)]

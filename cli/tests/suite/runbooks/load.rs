@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use super::clients::{eventually, in_time, issue, key};
 use super::pace::Pace;
-use super::stage::Stage;
+use super::runner::Stage;
 
 /// Transactions with the outcomes that clients received. These must never change.
 pub(crate) type Acknowledged = Vec<(SignedTransaction, Outcome)>;

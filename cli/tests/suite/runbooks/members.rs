@@ -15,7 +15,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::clients::{asset, commit_something, eventually, in_time, issue, key};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::stage::{Running, Stage, errors, run};
+use super::runner::{Running, Stage, errors, run};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
 /// A small log is purged early, so that new nodes need a snapshot.
@@ -117,14 +117,14 @@ async fn start_on_old_disk(stage: &Stage, lost: &str, load: &BackgroundLoad) {
     let before = term().await;
     let place = &stage.hosts[&'f'];
     let arguments = [
-        ["node", "--cluster", super::stage::LEDGER].as_slice(),
+        ["node", "--cluster", super::runner::LEDGER].as_slice(),
         &["--id", "2", "--data-dir", lost, "--listen", &place.grpc, "--http-listen", &place.http],
     ];
     let old = stage.spawn("old", arguments.concat().into_iter().map(str::to_owned).collect());
     assert_eq!(old.ended().await, Some(0));
     assert!(fs::read_to_string(stage.path("old.log")).unwrap().contains("node 2 was removed from the cluster"));
     load.wait_for_progress().await;
-    assert_eq!(term().await, before, "it deposed somebody");
+    assert_eq!(term().await, before, "the removed node caused an election");
     assert!(!stage.voters('a').await.contains(&2));
 }
 
@@ -350,7 +350,7 @@ async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
     drop(process);
     stay.iter().for_each(|letter| nodes[letter].1.resume());
     let ended = removing.await.unwrap();
-    assert!(!ended.status.success(), "whoever was asked is dead");
+    assert!(!ended.status.success(), "the node that received the command was killed");
     let again = ["admin", "remove", &number, "--endpoint", &everywhere];
     eventually(|| async { run(&again).await.status.success().then_some(()) }).await;
     let load = BackgroundLoad::start(stage.client(&stay.iter().collect::<String>()));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::clients::{asset, commit_something, eventually, issue, key};
 use super::load::{assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::stage::{Running, Stage, errors, http_get, run};
+use super::runner::{Running, Stage, errors, http_get, run};
 
 /// Starts three nodes on hosts a, b and c, makes node a the leader, and commits a transaction.
 async fn three_nodes(stage: Stage) -> (Stage, [Running; 3]) {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use service::http::HttpServer;
 use tls::{Authority, Identity, Role};
 
-use super::stage::{Stage, errors};
+use super::runner::{Stage, errors};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/object-storage.md");
 

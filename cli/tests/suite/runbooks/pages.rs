@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::stage::{commands_of, sections_of};
+use super::runner::{commands_of, sections_of};
 
 const HERE: &str = "tests/suite/runbooks";
 const PAGES: &str = "../docs/runbooks";
@@ -44,7 +44,7 @@ fn every_section_has_a_test_that_runs_all_of_its_commands() {
             assert!(is_run, "no test runs \"{title}\" of {}", name(path));
         }
     }
-    assert!(!pages.is_empty(), "the pages are elsewhere");
+    assert!(!pages.is_empty(), "no runbooks were found");
 }
 
 /// Commands must be in code blocks of a kind that the tests read.

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
+use super::runner::{Stage, errors};
 use super::single::{has_pruned, warns};
-use super::stage::{Stage, errors};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-gaps.md");
 

@@ -16,8 +16,8 @@ use super::clients::{asset, eventually, in_time, issue, key};
 use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
 use super::pace::Pace;
 use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
+use super::runner::{LEDGER, Running, Stage, errors, run};
 use super::single::warns;
-use super::stage::{LEDGER, Running, Stage, errors, run};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
 const SECTIONS: &[&str] =

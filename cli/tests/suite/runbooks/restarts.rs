@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::clients::{commit_something, eventually};
 use super::rolling::Rolling;
+use super::runner::{Running, Stage, errors, run, seriatim};
 use super::settling::{Settling, TimedSettlement, assert_settled_once, longest_gap};
-use super::stage::{Running, Stage, errors, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
 const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];

@@ -7,7 +7,7 @@ use client::Key;
 use serde_json::Value;
 
 use super::clients::{in_time, issue};
-use super::stage::{Running, Stage, errors};
+use super::runner::{Running, Stage, errors};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore hold"];

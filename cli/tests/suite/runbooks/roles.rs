@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::stage::{LEDGER, Running, Stage, errors, run};
+use super::runner::{LEDGER, Running, Stage, errors, run};
 
 /// The machines of the first three nodes.
 pub(crate) const FIRST: &str = "abc";

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::stage::{Running, Stage};
+use super::runner::{Running, Stage};
 
 /// The command that starts node 1. The other nodes' commands differ only in node ids, addresses and directories.
 const START_A: &str = "seriatim node --initialize --cluster venue --id 1 --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \

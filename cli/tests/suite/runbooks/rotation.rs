@@ -19,7 +19,7 @@ use super::roles::{
     FIRST, attested, key_file, owned, prover, require_validator, run_ok, spawn_prover, spawn_validator, validator,
     validator_state,
 };
-use super::stage::{LEDGER, Running, Stage, errors, http_get};
+use super::runner::{LEDGER, Running, Stage, errors, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
 /// The hosts of the runbook's second validator and of its prover.
@@ -210,7 +210,7 @@ async fn check_old_attestations(stage: &mut Stage, client: &Client, node_keys: &
     assert!(refused.message.contains("is not a trusted prover"), "{refused}");
 
     let (endpoint, node_keys) = (stage.grpc('a').to_owned(), node_keys.join(","));
-    let status = super::stage::run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
+    let status = super::runner::run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
     stage.replacements.push(("FINGERPRINT", status["fingerprint"].as_str().unwrap().to_owned()));
     let accepted = stage.run_ok("seriatim trust update --accept FINGERPRINT --endpoint a:7400").await;
@@ -222,13 +222,13 @@ async fn check_old_attestations(stage: &mut Stage, client: &Client, node_keys: &
         let to = to.map(|to| ["--to".to_owned(), to.to_string()]);
         [owned(&own), owned(&["--prover-key", &key]), to.into_iter().flatten().collect()].concat()
     };
-    let both = super::stage::seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
+    let both = super::runner::seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
     let verified = String::from_utf8_lossy(&both.stdout);
     assert!(both.status.success() && verified.contains("by 1 or more of the 2 provers"), "{verified}");
     let last_batch = last.findings.statement.last_batch;
-    let within_range = super::stage::seriatim(verify(old_key.clone(), Some(last_batch))).await;
+    let within_range = super::runner::seriatim(verify(old_key.clone(), Some(last_batch))).await;
     assert!(within_range.status.success(), "{}", errors(&within_range));
-    let beyond = super::stage::seriatim(verify(old_key, Some(last_batch + 1))).await;
+    let beyond = super::runner::seriatim(verify(old_key, Some(last_batch + 1))).await;
     assert!(errors(&beyond).contains("1 batches are not attested"), "{}", errors(&beyond));
 }
 

@@ -6,11 +6,11 @@ use client::Consistency;
 use ledger::Signature;
 use ledger::identifier::canonical_bytes;
 use serde_json::Value;
-use test_cluster::liars::{forged, replacing, signature_of, start_approving_validator, start_lying_node};
+use test_cluster::byzantine::{forged, replacing, signature_of, start_approving_validator, start_lying_node};
 
 use super::clients::{commit, commit_something, eventually, issue, key};
 use super::roles::{FIRST, attested, key_file, nodes, owned, require_validator, run_ok, wait_for_node_keys};
-use super::stage::{LEDGER, Running, Stage, run};
+use super::runner::{LEDGER, Running, Stage, run};
 
 fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))

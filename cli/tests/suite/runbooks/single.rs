@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::clients::{eventually, in_time, issue, key};
-use super::stage::{Running, Stage, errors};
+use super::runner::{Running, Stage, errors};
 
 fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()

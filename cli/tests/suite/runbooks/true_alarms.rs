@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use test_cluster::liars::{forged, start_approving_validator};
+use test_cluster::byzantine::{forged, start_approving_validator};
 
 use super::alarms::{
     PROVER, diagnose, fails, fingerprint, new_stage, passes, spawn_prover, wait_for_conditions, wait_for_prover, words,
 };
 use super::clients::{commit, issue, key};
 use super::roles::{key_file, nodes, prover, require_validator};
-use super::stage::LEDGER;
+use super::runner::LEDGER;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
 const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is right"];

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::clients::{commit_something, eventually};
 use super::roles::{attested, key_file, owned, prover, wait_for_node_keys};
-use super::stage::{LEDGER, Running, Stage, commands_of, errors, sections_of};
+use super::runner::{LEDGER, Running, Stage, commands_of, errors, sections_of};
 
 const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
 /// The sections with commands. One test runs the first three, and another runs the rest.

@@ -7,8 +7,8 @@ use ledger::protocol::Protocol;
 use super::clients::{commit_something, eventually};
 use super::roles::{attested, key_file, prover, require_validator, run_ok, validator, validator_state};
 use super::rolling::Rolling;
+use super::runner::{Stage, errors, run, seriatim};
 use super::settling::{Settling, assert_settled_once};
-use super::stage::{Stage, errors, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
 const SECTIONS: &[&str] = &["Rolling restart", "Upgrade"];

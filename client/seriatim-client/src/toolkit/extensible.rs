@@ -10,13 +10,13 @@ pub use proto::problem::ProblemEntry;
 pub mod checker {
     pub use checker::archive::{Archive, Fact, FactKey, HistoryHorizon};
     pub use checker::attestation::{Attestation, AttestationFault, Findings, ProofStatistics, Statement, Versions};
+    pub use checker::checkpoint::CopyFault;
     pub use checker::collect::{Collected, TestimonyFault};
-    pub use checker::copy::CopyFault;
     pub use checker::evidence::{Chunk, Entry, Fate, PolicyEvidence, Touched, TouchedPolicy};
     pub use checker::frontier::{Frontier, Standing};
-    pub use checker::kept::ReplayedHistory;
     pub use checker::policies::ReplayedPolicies;
     pub use checker::replay::{Accepted, Replay};
+    pub use checker::retention::ReplayedHistory;
     pub use checker::state::{Snapshot, SnapshotFault};
     pub use checker::verdict::{Counterexample, Finding, Invariant, Named, Verdict};
     pub use ledger::policy::{PendingRecovery, PolicyState, RecoveryClock};

@@ -121,7 +121,7 @@ pub mod limits {
 
 /// Reference retention.
 pub mod memory {
-    pub use ledger::memory::{ForgottenReferences, ReferenceMemory, ReferenceStatus};
+    pub use ledger::reference_retention::{ForgottenReferences, ReferenceMemory, ReferenceStatus};
 }
 
 /// The Merkle tree of outcomes.
@@ -154,7 +154,7 @@ pub mod parallel {
 
 /// Read credentials for private ledgers.
 pub mod pass {
-    pub use ledger::pass::{Pass, PassFault, UnsignedPass, VALIDITY_MS_MAX};
+    pub use ledger::read_credential::{Pass, PassFault, UnsignedPass, VALIDITY_MS_MAX};
 }
 
 /// Protocol versions.

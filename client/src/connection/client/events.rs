@@ -13,7 +13,7 @@ use proto::convert::{self, AssetStatus, BatchChanges, BatchEvents, Consistency, 
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
-use super::passes::Readers;
+use super::read_credentials::Readers;
 use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 
@@ -80,7 +80,7 @@ impl Client {
     /// Streams an event for every change of these parties' holdings.
     #[compiled_once]
     pub(crate) async fn changes(&self, from_batch: u64, parties: &[Party]) -> Result<Messages<BatchChanges>, Problem> {
-        self.watch_events(CHANGES, from_batch, parties, false).await.map_err(super::books::needs_upgrade)
+        self.watch_events(CHANGES, from_batch, parties, false).await.map_err(super::reconciliation::needs_upgrade)
     }
 
     async fn watch_events<W: Send + 'static, T: for<'a> TryFrom<&'a W, Error = ConversionFault>>(

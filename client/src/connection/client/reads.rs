@@ -12,7 +12,7 @@ use proto::convert::{self, Consistency, Holdings, Proposal, Proposals, TermsStat
 use proto::{Problem, ProblemKind, wire};
 use tokio::time::Instant;
 
-use super::passes::Readers;
+use super::read_credentials::Readers;
 use super::{Client, invalid_answer};
 use crate::connection::api::{LedgerApi, UpdateStream};
 

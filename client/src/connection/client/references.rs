@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ledger::memory::{ForgottenReferences, ReferenceStatus};
+use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
 use ledger::{Head, LogTime, Party, SettlementEvent, SettlementReference, TermsId};
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
-use super::passes::Readers;
+use super::read_credentials::Readers;
 use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 

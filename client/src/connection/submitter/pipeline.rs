@@ -13,7 +13,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::SubmitterOptions;
-use super::flights::{Flight, Flights};
+use super::in_flight::{Flight, Flights};
 use crate::connection::api::BatchStream;
 use crate::connection::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis};
 

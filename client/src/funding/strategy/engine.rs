@@ -10,9 +10,9 @@
 
 mod results;
 mod queues;
-mod loans;
-mod upkeep;
-mod concealment;
+mod reservations;
+mod maintenance;
+mod balance_privacy;
 mod sharing;
 mod offers;
 mod repeats;
@@ -38,9 +38,9 @@ use super::request::{Item, QueueKind, Unsettled};
 use super::selection::{Selection, Selector, SizedPool};
 use super::swapper::Pacing;
 use super::window::CongestionWindow;
+use maintenance::refresh_result;
 use offers::OfferedFunds;
 use sharing::AssetUse;
-use upkeep::refresh_result;
 
 /// The maximum number of requests taken from the channel at once.
 const RECEIVED_MAX: usize = 1_024;

@@ -318,7 +318,7 @@ impl Funds {
     /// Claims these positions, which have to be free.
     pub(super) fn claim(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
-            assert!(self.free.remove(&output.id).is_some(), "only what is free is claimed");
+            assert!(self.free.remove(&output.id).is_some(), "only free positions can be claimed");
             let quantity = quantity_of(output);
             if let Some(of_asset) = self.assets.get_mut(&output.contract.asset()) {
                 of_asset.free.remove(&(quantity, output.id));

@@ -25,8 +25,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::loan::Needs;
 use super::request::{Reply, Settled, Settlement, Unsettled, report_failure};
+use super::reservation::Needs;
 use super::swapper::{Pacing, Swapper};
 use super::window::CongestionWindow;
 use crate::transaction::build_fault::BuildFault;

@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 
 use super::attempt::may_succeed_later;
 use super::joint::{JointFault, owner_of_cause};
-use super::loan::{Loan, Needs};
 use super::outbox::PendingDelivery;
 use super::request::{Settled, Settlement, Unsettled};
+use super::reservation::{Loan, Needs};
 use super::swapper::{Swapper, result_of};
 use crate::connection::rebuild::Rebuilds;
 use crate::transaction::build_fault::BuildFault;

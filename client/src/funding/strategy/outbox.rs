@@ -373,7 +373,7 @@ impl OutboxInner {
         if let Some(first) = kept.keys().next() {
             let unused = |path: &PathBuf| !files.contents.contains_key(path) && !self.disk.exists(path);
             let mut names = (0_u64..).map(|number| self.folder.join(format!("{first}-{number}.{EXTENSION}")));
-            let path = names.find(unused).expect("one of all numbers is not in use");
+            let path = names.find(unused).expect("some file number is unused");
             let written = self.disk.replace(&path, &encode(&kept)).map_err(|source| {
                 let gone = self.erase(&path).is_ok();
                 fault(&path, source, !gone)
@@ -529,7 +529,10 @@ mod tests {
         assert_eq!(found_in(folder.path()).len(), 5);
         outbox.withdraw(&transactions[0].id()).await.unwrap();
         let found = found_in(folder.path());
-        assert!(found.len() == 4 && !found.contains(&transactions[0].id()), "a withdrawn one is not found again");
+        assert!(
+            found.len() == 4 && !found.contains(&transactions[0].id()),
+            "a withdrawn transaction is no longer stored"
+        );
         transactions[1..4].iter().for_each(|known| outbox.drop_known(&known.id()));
         outbox.withdraw(&transactions[4].id()).await.unwrap();
         assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new());

@@ -15,8 +15,8 @@ use proto::problem::Retry;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::attempt::TransactionSender;
-use super::loan::{Loan, LoanRequest};
 use super::outbox::PendingDelivery;
+use super::reservation::{Loan, LoanRequest};
 use crate::connection::client::{Client, OperationKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, replace_allocations};

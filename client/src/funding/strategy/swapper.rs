@@ -18,9 +18,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attempt::TransactionSender;
-use super::loan::{Loan, LoanClaim, LoanRequest, Needs};
 use super::outbox::PendingDelivery;
 use super::request::{Item, Kept, Reply, Settled, Settlement, Unsettled};
+use super::reservation::{Loan, LoanClaim, LoanRequest, Needs};
 use crate::funding::legs::needs_of;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::Context;

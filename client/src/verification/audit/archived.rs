@@ -246,7 +246,7 @@ impl<'a> ArchiveAudit<'a> {
             head,
             signatures: progress.signatures,
             batches_attested_with_signatures: progress.attested_with_signatures,
-            lies: self.reader.lies,
+            lies: self.reader.false_responses,
             superseded: progress.superseded,
             unresolved: progress.unresolved,
             client_ordered_transactions: progress.client_ordered_transactions,

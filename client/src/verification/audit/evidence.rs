@@ -34,7 +34,7 @@ pub(super) struct EvidenceReader<'a> {
     /// The number of transactions whose signed head the replay confirmed.
     pub(super) client_ordered_transactions: u64,
     /// The first instance of false data from each faulty node.
-    pub(super) lies: Vec<NodeLie>,
+    pub(super) false_responses: Vec<NodeLie>,
 }
 
 impl Client {
@@ -51,7 +51,7 @@ impl Client {
     ) -> Result<Vec<NodeLie>, AuditFault> {
         let mut reader = EvidenceReader::new(self, 1);
         reader.replay_up_to(last_batch, replay, &mut |record, _| seen(record)).await?;
-        Ok(reader.lies)
+        Ok(reader.false_responses)
     }
 
     /// Returns the version of a batch that most nodes serve, without replaying it, and the nodes that served a false
@@ -96,7 +96,7 @@ impl Client {
             reader.require_second_node(chosen, &why).await?;
         }
         reader.name_liars(chosen, &versions, &refuted);
-        Ok((chosen.record.clone(), reader.lies))
+        Ok((chosen.record.clone(), reader.false_responses))
     }
 }
 
@@ -108,7 +108,7 @@ impl<'a> EvidenceReader<'a> {
             nodes,
             signatures: 0,
             client_ordered_transactions: 0,
-            lies: Vec::new(),
+            false_responses: Vec::new(),
         }
     }
 
@@ -327,9 +327,9 @@ impl<'a> EvidenceReader<'a> {
 
     pub(super) fn note_lie(&mut self, endpoint: usize, batch: u64, what: String) {
         let endpoint = self.client.name_of(endpoint);
-        if self.lies.iter().all(|lie| lie.endpoint != endpoint) {
+        if self.false_responses.iter().all(|lie| lie.endpoint != endpoint) {
             tracing::warn!(endpoint, batch, what, "a node served false data during an audit");
-            self.lies.push(NodeLie { endpoint, batch, what });
+            self.false_responses.push(NodeLie { endpoint, batch, what });
         }
     }
 

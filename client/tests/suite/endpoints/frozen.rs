@@ -20,7 +20,7 @@ fn cluster(nodes: usize) -> (LocalLedger, Vec<FreezableNode>, Client) {
 }
 
 async fn within_failover<T>(work: impl Future<Output = T>) -> T {
-    timeout(FAILOVER_TIMEOUT, work).await.expect("the frozen node is left")
+    timeout(FAILOVER_TIMEOUT, work).await.expect("the client fails over from the frozen node")
 }
 
 fn calls(hosts: &[FreezableNode]) -> Vec<usize> {

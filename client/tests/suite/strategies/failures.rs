@@ -110,7 +110,7 @@ async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
     assert_eq!((free, allocated), (Quantity::new(10), Quantity::new(HOLDING - 10)));
     fixture.ledger.clock().advance(Duration::from_secs(61));
     let settled = settle(20).await;
-    assert!(settled.is_ok(), "what had expired returns: {settled:?}");
+    assert!(settled.is_ok(), "the expired allocation is refunded: {settled:?}");
     // more positions than a command may consume
     let crumbs = AssetType { issuer: fixture.bank.party(), symbol: "CRUMBS".parse().unwrap() };
     fixture
@@ -164,7 +164,7 @@ async fn expired_proposals_fail_without_a_transaction_each() {
         assert_eq!(
             strategy.metrics().transactions,
             metrics.transactions,
-            "{config}: those after them take none at all"
+            "{config}: later expired proposals need no transaction"
         );
     }
 }
@@ -270,7 +270,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
             // positions
             assert!(second.is_ok(), "{config}: {second:?}");
         }
-        assert!(hanging.await.is_ok(), "{config}: asked for again, it happens");
+        assert!(hanging.await.is_ok(), "{config}: the request commits when it is resubmitted");
     }
 }
 
@@ -328,7 +328,7 @@ async fn a_request_is_insufficient_if_its_burst_has_spent_the_funds() {
         settle_all(&*strategy, fixture.proposals(&[HOLDING / 10 * 6, HOLDING / 2, HOLDING / 5]).await).await;
     assert!(results[0].is_ok() && results[2].is_ok(), "{results:?}");
     let Err(Unsettled::Shortage(Shortage::Insufficient { free, .. })) = &results[1] else { panic!("{results:?}") };
-    assert_eq!(*free, Quantity::new(HOLDING / 5), "what the others left");
+    assert_eq!(*free, Quantity::new(HOLDING / 5), "the funds left by the other requests");
     // if another request in the burst fails, the remaining funds are sufficient
     let proposals = fixture.proposals(&[HOLDING / 10, HOLDING / 5]).await;
     let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();

@@ -413,7 +413,7 @@ async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race
     assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
     sleep(Duration::from_secs(2)).await;
     let (held, positions) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!(held, -HOLDING, "twice what there was has been paid");
+    assert_eq!(held, -HOLDING, "twice the initial holding has been paid");
     assert!(positions < 100, "{positions} positions are left");
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));

@@ -126,14 +126,14 @@ async fn a_recovery_that_is_cut_short_drops_nothing() {
     let torn = folder.path().join("torn.unfinished");
     std::fs::write(&torn, b"half of a file").unwrap();
     let outbox = Outbox::open(folder.path()).unwrap();
-    assert!(!torn.exists(), "what a killed process had half written is of no use");
+    assert!(!torn.exists(), "a partially written file is removed");
     let mut issue = fixture.client.begin().await.unwrap();
     issue.issue(fixture.cash, fixture.hot.party(), Quantity::new(1));
     outbox.keep(&issue.prepare().unwrap().sign(&fixture.bank).unwrap().finish().unwrap()).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(100), outbox.recover(&fixture.client)).await.is_err());
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
     fixture.strategy_with(&"serial".parse().unwrap(), options).await;
-    assert_eq!(outbox.kept().unwrap().len(), 1, "the application wanted to know, and was not told");
+    assert_eq!(outbox.kept().unwrap().len(), 1, "the application has not received the outcome that it requested");
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +204,7 @@ async fn a_killed_clients_work_is_recovered_at_any_step() {
                 assert!(before || outcome.is_ok(), "{config} after {lifetime:?}, {sent} sent: {outcome:?}");
             }
             let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-            assert_eq!(held, HOLDING - 140, "{config} after {lifetime:?}: every one of them once");
+            assert_eq!(held, HOLDING - 140, "{config} after {lifetime:?}: each request settles once");
         }
     }
 }
@@ -236,7 +236,7 @@ async fn a_killed_clients_commands_are_completed_by_the_next() {
         let strategy = fixture.strategy_with(&"command".parse().unwrap(), with_outbox(folder.path())).await;
         assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new(), "all are known");
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, HOLDING - 280, "after {lifetime:?}: every one of them once, and nobody had to ask again");
+        assert_eq!(held, HOLDING - 280, "after {lifetime:?}: each request settles once, and nobody had to ask again");
         let (results, _) = settle_all(&*strategy, fixture.open_terms(&[7])).await;
         assert!(results[0].is_ok(), "{results:?}");
     }
@@ -265,7 +265,11 @@ async fn nothing_stays_locked_past_its_expiry() {
     let strategy = fixture.strategy("per-position:1").await;
     sleep(Duration::from_secs(1)).await;
     let stock = strategy.stocks()[&fixture.stock];
-    assert_eq!((stock.free, stock.allocated), (Quantity::new(HOLDING), Quantity::ZERO), "what had expired is back");
+    assert_eq!(
+        (stock.free, stock.allocated),
+        (Quantity::new(HOLDING), Quantity::ZERO),
+        "the expired allocation is refunded"
+    );
     assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, HOLDING);
     // an allocation that expires while the strategy is running is refunded too
     let expires_at = fixture.client.now().plus_millis(60_000);
@@ -292,7 +296,7 @@ async fn strategies_that_share_an_outbox_wait_for_none_of_each_others_transactio
     let proposal = fixture.proposals(&[7]).await.remove(0);
     let settlement = first.settle(Request::Settle(proposal));
     sleep(Duration::from_millis(10)).await;
-    assert_eq!(files_in(folder.path()).len(), 1, "it is on its way");
+    assert_eq!(files_in(folder.path()).len(), 1, "the transaction is in flight");
     let started = tokio::time::Instant::now();
     let _second = fixture.strategy_with(&"serial".parse().unwrap(), options).await;
     assert!(started.elapsed() < Duration::from_millis(100), "it waited for {:?}", started.elapsed());
@@ -308,8 +312,12 @@ async fn a_committed_transaction_stays_in_the_outbox_until_its_result_is_receive
         let mut offers = fixture.offers(config, &[7, 3]).await.into_iter();
         let settlement = strategy.settle(Request::Settle(offers.next().unwrap()));
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, HOLDING - 7, "{config}: it has happened");
-        assert_eq!(files_in(folder.path()).len(), 1, "{config}: nobody was told");
+        assert_eq!(
+            fixture.held(fixture.hot.party(), fixture.stock).await.0,
+            HOLDING - 7,
+            "{config}: the transaction has committed"
+        );
+        assert_eq!(files_in(folder.path()).len(), 1, "{config}: the result has not been received");
         assert!(settlement.await.is_ok(), "{config}");
         // let the outbox finish its writes: simulated time advances only when no thread is busy
         sleep(Duration::from_millis(1)).await;
@@ -317,8 +325,12 @@ async fn a_committed_transaction_stays_in_the_outbox_until_its_result_is_receive
         // now the future is dropped before its result arrives
         drop(strategy.settle(Request::Settle(offers.next().unwrap())));
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, HOLDING - 10, "{config}: it has happened");
-        assert_eq!(files_in(folder.path()).len(), 1, "{config}: nobody was told");
+        assert_eq!(
+            fixture.held(fixture.hot.party(), fixture.stock).await.0,
+            HOLDING - 10,
+            "{config}: the transaction has committed"
+        );
+        assert_eq!(files_in(folder.path()).len(), 1, "{config}: the result has not been received");
     }
 }
 

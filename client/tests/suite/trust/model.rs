@@ -42,7 +42,8 @@ enum Lie {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     use Lie::*;
-    let lies = [Withhold, Repeat, Reorder, NeverSubmitted, SignedByStrangers, SignedByOne, NoGovernors, OldChanges];
+    let forgeries =
+        [Withhold, Repeat, Reorder, NeverSubmitted, SignedByStrangers, SignedByOne, NoGovernors, OldChanges];
     let step = prop_oneof![
         3 => (1..6_usize).prop_map(Step::Transact),
         2 => Just(Step::ReplaceNode),
@@ -52,7 +53,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => Just(Step::BackUp),
         2 => (0..8_usize, any::<bool>()).prop_map(|(backup, is_signed)| Step::Restore(backup, is_signed)),
         4 => Just(Step::Update),
-        4 => (prop::sample::select(lies.to_vec()), 0..16_usize).prop_map(|(lie, place)| Step::Lie(lie, place)),
+        4 => (prop::sample::select(forgeries.to_vec()), 0..16_usize).prop_map(|(lie, place)| Step::Lie(lie, place)),
     ];
     prop::collection::vec(step, 8..24)
 }

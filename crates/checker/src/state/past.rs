@@ -6,7 +6,7 @@ use super::{History, OutputRow, ReplayState, RowFate, TransactionRow};
 use crate::archive::{ArchiveLink, Fact, FactKey, HistoryHorizon};
 use crate::evidence::Fate;
 use crate::hashing::NameMap;
-use crate::kept::ReplayedHistory;
+use crate::retention::ReplayedHistory;
 
 impl ReplayState {
     /// Prunes the history that the ledger has pruned. The rows of spent outputs are physically removed only once the

@@ -8,8 +8,8 @@ use ledger::{Contract, Hash, Origin, OutputId, Sequence, TermsId, TransactionId,
 
 use crate::archive::Fact;
 use crate::frontier::Frontier;
-use crate::kept::ReplayedHistory;
 use crate::policies::ReplayedPolicies;
+use crate::retention::ReplayedHistory;
 
 /// A state from which a replay can start instead of genesis.
 #[derive(Debug, Clone, PartialEq, Eq)]

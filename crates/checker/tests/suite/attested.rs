@@ -9,7 +9,7 @@ use ledger::protocol::Protocol;
 use ledger::{Contract, Hash, Origin, OutputId, Party, RecordedOutcome, Rejection, Sequence, TransactionId};
 
 use crate::fixture;
-use crate::scene::{Scene, batch_chunks};
+use crate::sample_history::{Scene, batch_chunks};
 use crate::support::{identity, key};
 
 fn findings(chunks: &[Chunk], predecessor: Hash) -> Findings {
@@ -107,7 +107,7 @@ fn a_signed_proof_of_a_lie_is_refuted_by_its_evidence() {
     let mut claims = scene.testimonies[1].clone();
     let (_, mut replay) = fixture::chunks(&scene.testimonies[..1], 6);
     claims.lines[1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
-    let chunks = crate::liar::chunks(&claims, &replay, 200);
+    let chunks = crate::forger::chunks(&claims, &replay, 200);
     let attestation = findings(&chunks, Attestation::NONE).sign(&key("one"));
     assert_eq!(attestation.verify_signature(&trusted()), Ok(()));
     let found = attestation.verify_evidence(&chunks, &mut replay);
@@ -170,7 +170,7 @@ fn snapshot(scene: &Scene, batches: usize, whole: bool) -> Snapshot {
         spent: if whole { spent } else { Vec::new() },
         sequenced: sequenced.collect(),
         roots: Vec::new(),
-        kept: checker::kept::ReplayedHistory::default(),
+        kept: checker::retention::ReplayedHistory::default(),
         whole,
         protocol: Protocol::NEWEST,
         settled: Vec::new(),
@@ -207,7 +207,7 @@ fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
     line.received = ledger::transaction::ReceivedTransaction::from(scene.spends_what_winner_spent());
     line.record.transaction = line.received.id();
     line.record.outcome = RecordedOutcome::Rejected(Rejection::InputSpent { input: 0, output, winner });
-    let chunks = crate::liar::chunks(&claims, &replay, 200);
+    let chunks = crate::forger::chunks(&claims, &replay, 200);
     assert!(matches!(replay.accept(&chunks[0]), Err(Finding::Inconclusive(_))));
 }
 

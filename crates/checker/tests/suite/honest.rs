@@ -68,7 +68,7 @@ fn a_record_that_does_not_match_its_bundle_is_refused() {
     use checker::collect::{Testimony, TestimonyFault};
     use ledger::batch::BatchRecord;
 
-    let scene = crate::scene::Scene::new();
+    let scene = crate::sample_history::Scene::new();
     let claims = &scene.testimonies[0];
     let records: Vec<ledger::OutcomeRecord> = claims.lines.iter().map(|line| line.record.clone()).collect();
     let mut bundle = ledger::bundle::BundleBuilder::new();

@@ -78,7 +78,7 @@ fn one_forgery_among_thousands_is_found_in_its_own_batch_only() {
         assert_eq!(
             named(found),
             Some(transactions[place].id()),
-            "a replay does not take a failed screening for a passed one"
+            "a replay does not treat a failed precheck as successful"
         );
     }
 }

@@ -4,7 +4,7 @@
 use checker::{Chunk, Finding};
 
 use crate::fixture;
-use crate::scene::{Scene, lies};
+use crate::sample_history::{Scene, forgeries};
 
 fn first_finding(chunks: &[Chunk]) -> Option<Finding> {
     let mut replay = fixture::genesis();
@@ -23,7 +23,7 @@ fn the_history_itself_is_accepted() {
 fn every_lie_is_refuted_with_the_transactions_concerned() {
     let scene = Scene::new();
     let mut wrong = Vec::new();
-    for lie in lies() {
+    for lie in forgeries() {
         match first_finding(&(lie.tell)(&scene)) {
             Some(Finding::Refuted(found)) => {
                 let named = |name: &str| {

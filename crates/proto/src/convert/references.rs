@@ -1,6 +1,6 @@
 //! Wire conversions for the status of a settlement reference.
 
-use ledger::memory::{ForgottenReferences, ReferenceStatus};
+use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
 use ledger::{Head, LogTime, SettlementEvent};
 
 use super::fields::{canonical, encoded};

@@ -120,7 +120,7 @@ mod tests {
             let problem = Problem::new(entry.kind, "what happened");
             let status = Status::from(&problem);
             assert_eq!(status.code(), entry.grpc);
-            let info = status.get_details_error_info().expect("it is always there");
+            let info = status.get_details_error_info().expect("every status has an ErrorInfo");
             assert!(info.reason.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_'), "{}", info.reason);
             assert_eq!(info.reason.replace('_', "").to_lowercase(), entry.name.to_lowercase());
             assert_eq!(info.metadata.get(NAME_KEY).map(String::as_str), Some(entry.name));

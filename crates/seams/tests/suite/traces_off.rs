@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// Makes every tracing call that a transaction causes on its way through a cluster.
 fn transaction(incoming: &HeaderMap, outgoing: &mut HeaderMap, began: Instant) {
     let submission = Span::entry("submission", SpanKind::Server, &Parent::of_headers(incoming), began);
-    submission.set("seriatim.node", || -> String { unreachable!("nobody is asked") });
+    submission.set("seriatim.node", || -> String { unreachable!("attributes are not evaluated while tracing is off") });
     submission.past_until_now("admission", began);
     let bundle = Span::child("bundle", SpanKind::Internal, &submission.parent());
     bundle.link(&submission.parent());

@@ -21,7 +21,7 @@ use ledger::identifier::{canonical_bytes, tagged_hash};
 use storage::{KvStore, StorageFault, Table};
 
 use super::{Fingerprint, KeyFilter, SHARDS, Shard};
-use crate::{remnants, tables};
+use crate::{retained_references, tables};
 
 pub(super) const FILES: [&str; 2] = ["history-0.filter", "history-1.filter"];
 const FORMAT: &[u8; 16] = b"history filter 1";
@@ -155,7 +155,7 @@ impl Record {
 /// Hashes the core row, which includes the head, and the row of the first retained batch. In all releases, every write
 /// that adds ids changes one of these rows.
 fn stamp(kv: &dyn KvStore) -> Result<Stamp, StorageFault> {
-    let [core, pruned] = [tables::CORE, remnants::FIRST_WHOLE].map(|key| kv.get(Table::Meta, key));
+    let [core, pruned] = [tables::CORE, retained_references::FIRST_WHOLE].map(|key| kv.get(Table::Meta, key));
     Ok(tagged_hash(FORMAT, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))
 }
 

@@ -216,12 +216,12 @@ fn planted_bugs_are_found_here() {
 #[test]
 fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed() {
     let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "somebody lied")));
-    let lies: [&dyn Fn(&mut Findings); 3] = [
+    let forgeries: [&dyn Fn(&mut Findings); 3] = [
         &|findings| findings.verdict = refuted.clone(),
         &|findings| findings.statement.after.log_root = ledger::Hash::from_bytes([9; 32]),
         &|findings| findings.statement.evidence[0] = ledger::Hash::from_bytes([9; 32]),
     ];
-    for (lie, words) in lies.into_iter().zip(["somebody lied", "another head", "other evidence"]) {
+    for (lie, words) in forgeries.into_iter().zip(["somebody lied", "another head", "other evidence"]) {
         let mut replica = TestReplica::new();
         let provers = vec![key(50).party(), key(51).party()];
         replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(provers)));

@@ -17,7 +17,7 @@ use state::{ArchiveConfirmation, LedgerState, StateFault, StatePart};
 use storage::Table;
 
 use crate::attestations::{TestProver, joined};
-use crate::copies::{hashed, import};
+use crate::exports::{hashed, import};
 use crate::governance::{appoint, signed, takes, ungoverned};
 use crate::support::{TestReplica, cases, issue, key, restored, until};
 

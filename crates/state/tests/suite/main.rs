@@ -3,7 +3,7 @@
 
 mod assets;
 mod attestations;
-mod copies;
+mod exports;
 mod evidence;
 mod faulty_kv;
 mod flushes;

@@ -42,7 +42,10 @@ fn the_first_description_of_an_asset_survives_pruning() {
     assert_eq!(replica.state().description(&asset()).unwrap(), None);
     for decimals in 2..6 {
         let describing = noted(&soon(&replica, u64::from(decimals)), ledger::Note::Description(with(decimals)));
-        assert!(replica.submit(&[describing])[0].is_committed(), "the ledger has forgotten the one before");
+        assert!(
+            replica.submit(&[describing])[0].is_committed(),
+            "the reference to the previous description was pruned"
+        );
         for number in 0..60 {
             replica.submit(&[soon(&replica, 100 * u64::from(decimals) + number)]);
         }

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use state::{EntryResult, HoldUpdate, LedgerState, StateFault, StatePart};
 use storage::{KvStore, Table, WriteOptions};
 
-use crate::copies::{hashed, import};
+use crate::exports::{hashed, import};
 use crate::governance::reincarnate;
 use crate::pruning::redo;
 use crate::support::{TestReplica, bundle_of, bundle_of_bytes, identity, issue, key, restored, until};

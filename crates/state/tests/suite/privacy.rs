@@ -39,7 +39,7 @@ fn governors_make_a_ledger_private_and_until_then_its_settings_keep_their_encodi
         |change| (change.after.protocol, change.after.is_private) = (Protocol::PRIVACY, true),
         &[71, 72],
     );
-    assert!(!takes(&mut replica, at_once.carrier()), "programs of protocol 8 could not read it");
+    assert!(!takes(&mut replica, at_once.carrier()), "binaries of protocol 8 could not read it");
     let raise = signed(&replica, |change| change.after.protocol = Protocol::PRIVACY, &[71, 72]);
     assert!(takes(&mut replica, raise.carrier()));
     assert!(!takes(&mut replica, Setting::MakePrivate.change()), "nobody has signed it");

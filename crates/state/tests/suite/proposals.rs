@@ -264,7 +264,7 @@ fn terms_settle_once_within_the_kept_history() {
         settle(&mut replica, &issuer_terms(number)).unwrap();
     }
     assert!(replica.state().earliest_batch() > first + 8, "{}", replica.state().earliest_batch());
-    let second_new = settle(&mut replica, &new).expect("it was forgotten");
+    let second_new = settle(&mut replica, &new).expect("the first settlement was pruned");
     // pruning removes the rows of the first settlement, but not those of the second
     for _ in 0..3 {
         replica.state().flush().unwrap();

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use checker::checkpoint::{self, MemoryCopy};
 use checker::collect::{self, Testimony};
-use checker::copy::{self, MemoryCopy};
 use checker::{Replay, ReplayCopy};
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::identifier::canonical_bytes;
@@ -101,8 +101,8 @@ fn transaction_of(
 /// into memory, or a full checkpoint loaded into an archive on disk.
 pub(crate) fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
     let (mut whole, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
-    copy::write(replay, &mut whole).unwrap();
-    assert!(ReplayCopy::from_bytes(&whole[..whole.len() - 40]).is_err(), "a copy that is cut off is noticed");
+    checkpoint::write(replay, &mut whole).unwrap();
+    assert!(ReplayCopy::from_bytes(&whole[..whole.len() - 40]).is_err(), "a truncated checkpoint is detected");
     let memory = match (way % 3, replay.archive()) {
         (0, Some(old)) => {
             let (saved, part) = (scratch.join(way.to_string()), MemoryCopy::of(replay).unwrap().to_bytes());
@@ -112,7 +112,7 @@ pub(crate) fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
             MemoryCopy::from_bytes(&part).unwrap()
         }
         (1, _) => MemoryCopy::from_bytes(&ReplayCopy::from_bytes(&whole).unwrap().to_bytes()).unwrap(),
-        _ => copy::read(whole.as_slice(), &*archive).unwrap(),
+        _ => checkpoint::read(whole.as_slice(), &*archive).unwrap(),
     };
     memory.replay(identity().cluster, 6, archive, 1).unwrap()
 }

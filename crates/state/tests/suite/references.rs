@@ -8,8 +8,8 @@ use checker::{Finding, Replay};
 use ledger::batch::BatchRecord;
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::identifier::canonical_bytes;
-use ledger::memory::ReferenceStatus;
 use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceStatus;
 use ledger::setting::Setting;
 use ledger::{
     AssetDescription, Body, EventKind, LogTime, Note, RecordedOutcome, ReferenceTarget, Rejection, Transaction, Unlock,
@@ -186,7 +186,7 @@ fn a_period_frees_the_disk_and_the_references() {
         assert!(matches!(result, EntryResult::Configured { changed: found } if found == changed), "{seconds}");
     }
     wait(&mut replica, 10);
-    assert!(!pay(&mut replica, 1).is_committed(), "nothing is forgotten at once");
+    assert!(!pay(&mut replica, 1).is_committed(), "nothing is pruned immediately");
     wait(&mut replica, 20);
     clear_disk(&mut replica);
     assert_eq!((remnants(&replica), replica.state().keep_references_ms()), (0, Some(20_000)));

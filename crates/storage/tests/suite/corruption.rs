@@ -197,7 +197,7 @@ fn a_store_that_does_not_open_is_replaced_and_kept_in_quarantine() {
         assert_eq!(fs::read(file_in(&volume.path.join("quarantine").join(generation), ".sst")).unwrap(), table);
         checkpoint(&*kv);
     }
-    assert!(!volume.path.join("quarantine/ledger-1").exists(), "only the last quarantine is kept");
+    assert!(!volume.path.join("quarantine/ledger-1").exists(), "only the last quarantine is retained");
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn a_byte_that_flips_while_the_log_is_open_is_a_fault_that_names_entry_and_file(
     let at = fs::read(&first).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
     change(&first, |content| content[at + 50] ^= 1);
     let StorageFault::Corruption { location, subject, .. } = log.read(1..4, usize::MAX).unwrap_err() else {
-        panic!("damage must be reported as such")
+        panic!("expected a corruption fault")
     };
     assert_eq!((subject.as_str(), location), ("log entry 1", first));
     assert_eq!(log.read(2..10, usize::MAX).unwrap().len(), 8);
@@ -165,7 +165,7 @@ fn a_missing_segment_is_a_fault() {
     let root = tempfile::tempdir().unwrap();
     closed(root.path());
     let count = segments(root.path()).len();
-    assert!(count >= 3, "there is a middle");
+    assert!(count >= 3, "the test needs a middle segment");
     for missing in 0..count - 1 {
         let copy = crashed(root.path());
         fs::remove_file(&segments(copy.path())[missing]).unwrap();

@@ -1,7 +1,7 @@
 //! An abstraction over the engine's file system and the threads that perform blocking I/O.
 
 pub(crate) mod local;
-pub(crate) mod key_folder;
+pub(crate) mod key_directory;
 pub(crate) mod memory;
 
 use std::fmt::Debug;

@@ -9,7 +9,7 @@ use proto::Problem;
 use rusqlite::params;
 use trades::{CancelledInstruction, FileLine, LineOrder, MessageKeys, NamedThing, WrittenAmount, is_currency_code};
 
-use super::immediate::standing::LineName;
+use super::immediate::line_state::LineName;
 use super::lines::FileSession;
 use super::repeats::FileIndex;
 use crate::base::error::EngineError;

@@ -5,7 +5,7 @@
 pub(super) mod execution;
 pub(super) mod receipts;
 pub(super) mod stops;
-pub(super) mod standing;
+pub(super) mod line_state;
 pub(super) mod matching;
 pub(super) mod joint;
 pub(super) mod counterparts;

@@ -7,7 +7,7 @@ use trades::{FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, 
 
 use super::amendments::AmendedRows;
 use super::immediate::counterparts::Counterpart;
-use super::immediate::standing::LineName;
+use super::immediate::line_state::LineName;
 use super::lines::FileSession;
 use super::plan::{LinePlan, LineWork};
 use super::repeats::{OtherLines, ReferenceUse};

@@ -13,7 +13,7 @@ use crate::history::assets::Assets;
 use crate::history::holdings::{HeldAssets, Holdings};
 use crate::history::names::Names;
 use crate::model::instruction::InstructionAction;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 /// The maximum number of party and asset pairs in a preview. A file may name millions.
 const SUMS_MAX: usize = 10_000;

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::base::error::EngineError;
-use crate::base::pulse::Pulse;
+use crate::base::recent_activity::Pulse;
 use crate::model::calendar::{BusinessDays, DeskTimeZone, SettlementDate};
 use crate::model::marker::{add_marker, marker_reference, single_use_key};
 

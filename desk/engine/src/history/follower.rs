@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::error::DeskFault;
 use crate::base::keyed::{Keyed, KeyedRef};
-use crate::base::pulse::Pulse;
+use crate::base::recent_activity::Pulse;
 use crate::base::shared_read::SharedRead;
 use crate::history::assets::Assets;
 use crate::history::journal::{FollowedLedger, Journal};

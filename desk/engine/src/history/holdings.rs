@@ -12,7 +12,7 @@ use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Qu
 use proto::Problem;
 use tokio::time::Instant;
 
-use crate::base::pulse::Pulse;
+use crate::base::recent_activity::Pulse;
 
 /// The pause after a balance computation, as a multiple of its duration, so that an open web UI takes few resources
 /// from instructions.

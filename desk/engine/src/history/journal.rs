@@ -1,17 +1,17 @@
 //! The journal: every event of the desk's parties, in an SQLite database that one worker reads and writes.
 
 mod adopted;
-mod alike;
-mod former;
+mod normalised_references;
+mod previous_parties;
 pub(crate) mod file;
 mod gaps;
-mod origin;
+mod incarnation;
 mod proofs;
 mod lines;
 mod markers;
 mod search;
 mod tables;
-mod zeros;
+mod leading_zeros;
 
 use std::ops::Range;
 use std::path::Path;
@@ -30,9 +30,9 @@ use crate::base::error::{DeskFault, disk_failed};
 use crate::base::sqlite::{Database, is_locked};
 use crate::model::record::SettlementRecord;
 
-pub(crate) use former::former_parties;
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
-pub(crate) use origin::ClusterLife;
+pub(crate) use incarnation::ClusterLife;
+pub(crate) use previous_parties::former_parties;
 pub(crate) use proofs::{ArchivedProof, PendingProof, ProofPass, is_disputed};
 pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, SoughtAmount};
 pub(crate) use tables::FollowedLedger;

@@ -13,7 +13,7 @@ use crate::history::names::Names;
 use crate::history::warnings::Warnings;
 use crate::model::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::model::reference_forms::forms;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 /// The maximum number of parties that are looked up on the ledger concurrently.
 const LOOKUPS_MAX: usize = 16;

@@ -5,9 +5,9 @@
 
 mod amount;
 mod marker_secret;
-mod memory;
+mod bindings;
 mod party_keys;
-mod passes;
+mod read_credentials;
 mod review;
 mod rotation;
 
@@ -27,7 +27,7 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, EngineError, disk_failed};
 use crate::base::keys::KeyService;
 use crate::base::shared_read::SharedRead;
-use memory::{NameMemory, RememberedName};
+use bindings::{NameMemory, RememberedName};
 use party_keys::PartyKeys;
 use review::{HOW_TO_CHANGE, NameReview, NameSources};
 pub use review::{NameWarning, WarningSubject};

@@ -20,7 +20,7 @@ use crate::history::journal::{GapCause, Journal, JournalGap, JournalSearch, Sett
 use crate::history::names::Names;
 use crate::model::position::{ReaderPosition, event_tag};
 use crate::model::record::{SettlementRecord, SettlementStatus, time_text};
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 /// The number of events per read from the journal.
 const EVENTS_PER_READ: usize = 256;

@@ -34,7 +34,7 @@ use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
 use crate::history::names::Names;
 use crate::model::record::time_text;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 pub use ledger::books::{AssetBalance, AssetBalances, MinorUnits};
 pub use movement::{Movement, MovementKind, Posting};

@@ -21,7 +21,7 @@ use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::model::record::{OfferReference, SettlementRecord};
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::settle::control_log::ControlLog;
 use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};

@@ -23,7 +23,7 @@ use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
 use crate::model::reference_forms::forms;
 use crate::model::request::KeptName;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::settle::control_log::ControlLog;
 
 /// The maximum number of stored instructions scanned for one page. The scan then stops even if it found nothing.

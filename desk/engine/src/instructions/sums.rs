@@ -6,7 +6,7 @@ use ledger::Party;
 
 use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
 use super::funds::Amounts;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 /// A count of instructions, and the total amounts that their parties deliver.
 #[derive(Debug, Clone, Default)]

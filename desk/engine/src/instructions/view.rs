@@ -24,7 +24,7 @@ use crate::model::calendar::SettlementDate;
 use crate::model::control::{Approval, Stop};
 use crate::model::record::time_text;
 use crate::model::request::KeptAction;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::settle::gate::SettlementGate;
 
 pub(super) const OTHER_TERMS: &str = "its reference has different terms at another desk, or was amended after this \
@@ -34,7 +34,7 @@ pub(super) const OTHER_TERMS: &str = "its reference has different terms at anoth
 /// The current state of a queued instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptInstruction)]
-#[expect(missing_docs, reason = "the others are those of the instruction to keep")]
+#[expect(missing_docs, reason = "the undocumented fields mirror the request")]
 pub struct KeptView {
     pub reference: String,
     pub party: String,

@@ -9,7 +9,7 @@ use super::control::HoldLevel;
 use crate::base::error::EngineError;
 use crate::model::instruction::Instruction;
 use crate::model::request::KeptRequest;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 /// The sender of instructions. If a method returns an error, the instruction fails with that error and has no effect.
 #[expect(clippy::missing_errors_doc, reason = "each check says what it refuses")]

@@ -143,7 +143,7 @@ impl KeptRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "priority": 1 })))]
-#[expect(missing_docs, reason = "they are those of an instruction")]
+#[expect(missing_docs, reason = "the fields are documented on the request type")]
 pub struct Amendment {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counterparty: Option<String>,

@@ -19,7 +19,7 @@ use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementStatus, time_text};
 use crate::model::reference_forms::forms;
 use crate::model::request::KeptRequest;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::model::written_terms::{WrittenTerms, shortened};
 
 /// The maximum number of stored failures. Each further failure evicts the oldest.

@@ -16,7 +16,7 @@ use super::terms::folded;
 use super::{PastProblem, Results, audience_of, decoded, first_id_at, is_shown, lock};
 use crate::base::sqlite::integer;
 use crate::files::LineReport;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::model::written_terms::shortened;
 
 /// The maximum number of stored files. Each further file evicts the oldest.

@@ -18,7 +18,7 @@ use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::history::view::Presenter;
 use crate::model::record::{SettlementRecord, SettlementStatus};
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::settle::direct::DirectSender;
 use crate::settle::resolver::ProposalName;
 

@@ -15,7 +15,7 @@ use crate::history::assets::Assets;
 use crate::history::names::Names;
 use crate::model::calendar::BusinessDays;
 use crate::model::request::QUANTITY_MAX;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 /// The maximum number of items in a list-valued setting.

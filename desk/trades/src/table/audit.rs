@@ -1,14 +1,14 @@
 //! Raises a question about a column if one of its values could change the effect of a row. Cancelled and held rows are
 //! skipped.
 
+use super::ambiguity::{DIFFERS, LATER, OTHER_NUMBER};
 use super::columns::TableColumn::{Price, Security, SettlementDate, TradeDate};
-use super::doubts::{DIFFERS, LATER, OTHER_NUMBER};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
 use super::meaning::RowReader;
 use super::rows::TableRow;
 use super::status::is_dash;
-use super::unread::ColumnTopic;
+use super::unmapped_columns::ColumnTopic;
 use super::words::key_of;
 use crate::conventions::{Conventions, FileQuestion};
 use crate::decimal::Decimal;

@@ -6,7 +6,7 @@ use super::columns::{ColumnHeading, ValueForm};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
 use super::status::is_dash;
-use super::unread::{ColumnTopic, UnreadColumn};
+use super::unmapped_columns::{ColumnTopic, UnreadColumn};
 use super::words::{WordList, key_of, words_of};
 use crate::currency;
 use crate::decimal::Decimal;

@@ -4,7 +4,7 @@ use super::columns::TableColumn::{Added, Amount, Currency, Deducted, Factor, Pri
 use super::columns::ValueForm;
 use super::layout::TableLayout;
 use super::rows::TableRow;
-use super::unread::ColumnTopic;
+use super::unmapped_columns::ColumnTopic;
 use crate::conventions::Conventions;
 use crate::decimal::Decimal;
 use crate::line::WrittenAmount;

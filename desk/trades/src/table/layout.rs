@@ -11,7 +11,7 @@ use super::columns::TableColumn::{
 };
 use super::columns::{ColumnHeading, ColumnMeaning, KEPT_HEADINGS, ValueForm};
 use super::rows::{TableRow, TableRows, value_of};
-use super::unread::UnreadColumn;
+use super::unmapped_columns::UnreadColumn;
 use super::words::{WordList, key_of, words_of};
 use crate::fault::UnreadableFile;
 use crate::mapping::{FileMapping, KnownNames};

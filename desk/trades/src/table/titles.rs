@@ -3,12 +3,12 @@
 
 use super::columns::TableColumn::{Amount, Currency, Party, Payer, Price, Quantity, SettlementDate};
 use super::columns::{ColumnHeading, ValueForm};
-use super::later::{date_phrases, is_period, phrases};
+use super::later_dates::{date_phrases, is_period, phrases};
 use super::layout::{RowShape, TableLayout};
 use super::rows::TableRow;
 use super::status::{is_stopping_remark, is_stopping_title};
 use super::totals::RunningTotals;
-use super::unread::{FAR_DATES, OTHER_SIDE, OWNERS, SETTLING};
+use super::unmapped_columns::{FAR_DATES, OTHER_SIDE, OWNERS, SETTLING};
 use super::words::{WordList, key_of, words_of};
 use crate::conventions::{Conventions, FileQuestion};
 use crate::fault::quoted;

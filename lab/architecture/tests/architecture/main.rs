@@ -33,7 +33,7 @@ fn uses_on_the_map() -> Uses {
         let name = cells[1].trim_start_matches('[').split(']').next().unwrap().to_owned();
         let folder = cells[1].split(['(', ')']).nth(1).unwrap();
         let manifest = std::fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
-        assert!(manifest.contains(&format!("name = \"{name}\"")), "the folder of another crate: {row}");
+        assert!(manifest.contains(&format!("name = \"{name}\"")), "the directory of another crate: {row}");
         assert!(cells.len() >= 5 && !cells[2].is_empty() && !cells[4].is_empty(), "incomplete row: {row}");
         let uses = cells[3].split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned);
         (name, uses.collect())

@@ -13,7 +13,7 @@ fn full_command() -> Command {
     let product = seriatim::cli::command_tree();
     let of_laboratory = LabCli::command();
     ["bench", "replay", "chaos"].into_iter().fold(product, |product, name| {
-        let own = of_laboratory.find_subcommand(name).expect("the laboratory has the command").clone();
+        let own = of_laboratory.find_subcommand(name).expect("the test harness has the command").clone();
         product.mut_subcommand(name, |existing| {
             // `bench load` belongs to the product
             let load = existing.find_subcommand("load").cloned();

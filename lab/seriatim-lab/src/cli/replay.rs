@@ -16,7 +16,7 @@ use launcher::{LocalCluster, LocalOptions, healthy_validators};
 
 use seriatim::cli::demo::single_clients;
 use seriatim::cli::endpoints::TlsArgs;
-use seriatim::cli::{fresh_run, output, progress, typed, view};
+use seriatim::cli::{fresh_run, output, parsers, progress, view};
 
 /// The validity period of the replayed transactions, chosen to outlast any replay.
 const VALIDITY: Duration = Duration::from_secs(4 * 3_600);
@@ -43,7 +43,7 @@ pub(crate) struct ReplayArguments {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Nodes of a running cluster, separated by commas
-    #[arg(long, alias = "endpoint", value_parser = typed::address, value_delimiter = ',')]
+    #[arg(long, alias = "endpoint", value_parser = parsers::address, value_delimiter = ',')]
     endpoints: Vec<String>,
     #[command(flatten)]
     tls: TlsArgs,

@@ -136,7 +136,7 @@ impl Maintenance {
 }
 
 async fn command(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(launcher::programs::product()?);
+    let mut command = Command::new(launcher::binaries::product()?);
     let output =
         command.args(arguments).args(["--endpoint", endpoints]).env_clear().kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());

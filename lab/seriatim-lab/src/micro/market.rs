@@ -39,7 +39,7 @@ pub(crate) fn context(nonce: u64) -> Context {
 
 /// Prepares and signs a transaction.
 pub(crate) fn signed(builder: &TransactionBuilder, key: &Key) -> SignedTransaction {
-    let prepared = builder.prepare().expect("it keeps the rules");
+    let prepared = builder.prepare().expect("the transaction is valid");
     prepared.sign(key).and_then(client::Prepared::finish).expect("the key is the one that has to sign")
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn certified_bytes<B: AsRef<[u8]>>(transactions: &[B], stamp: Sequenc
         builder.push(stamp, &[transaction]);
     }
     let bundle = builder.finish();
-    let digest = BundleLayout::read(&bundle, &Limits::V1).expect("the builder keeps the form").digest();
+    let digest = BundleLayout::read(&bundle, &Limits::V1).expect("the builder produces a well-formed bundle").digest();
     let verdicts = VerdictBitmap::of(&vec![true; transactions.len()]);
     let certificates = vec![Attested { bundle: digest, verdicts, epoch }.certify(&validator())];
     CertifiedBundle { bundle, certificates }
@@ -116,7 +116,7 @@ pub(crate) fn received(transaction: &SignedTransaction) -> ReceivedTransaction {
 /// Admits a bundle under a validator set that contains only [`validator_key`].
 pub(crate) fn admitted(certified: &CertifiedBundle) -> AdmittedBundle<'_> {
     let validators = ValidatorSet { epoch: 1, required: 1, keys: [validator().party()].into() };
-    AdmittedBundle::admit(certified, &validators, &Limits::V1).expect("the validator vouches for it")
+    AdmittedBundle::admit(certified, &validators, &Limits::V1).expect("the validator certified the bundle")
 }
 
 /// An in-memory view of the ledger that contains only unspent outputs.

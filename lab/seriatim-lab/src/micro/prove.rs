@@ -125,7 +125,7 @@ impl MeasuredChunks {
     fn replay(&self) -> Replay {
         let mut replay = self.before.clone();
         let totals = replayed(&self.lead, &mut replay);
-        assert!(totals.refuted + totals.inconclusive == 0, "what was accepted before is accepted again");
+        assert!(totals.refuted + totals.inconclusive == 0, "the warm-up chunks were already accepted once");
         replay
     }
 }

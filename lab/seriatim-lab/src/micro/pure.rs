@@ -46,7 +46,7 @@ fn verify(criterion: &mut Criterion, market: &MicroMarket) {
     for count in BATCHES {
         let submissions: Vec<&[ReceivedTransaction]> = received.chunks(1).take(count).collect();
         let check = || check_submissions(black_box(&submissions), &identity(), &Limits::V1);
-        assert!(check().iter().flatten().all(Result::is_ok), "what is measured is what passes");
+        assert!(check().iter().flatten().all(Result::is_ok), "the measured transactions are valid");
         group.throughput(Throughput::Elements(u64::try_from(count).unwrap_or(u64::MAX)));
         group.bench_function(format!("{count} transactions"), |bencher| bencher.iter(check));
     }
@@ -67,7 +67,10 @@ fn apply_settlements(criterion: &mut Criterion, market: &MicroMarket) {
     let run = || apply(&market.state, &Serial, &context, black_box(&admitted));
     let effects = run().expect("memory can be read");
     let sequenced = effects.results.iter().all(|result| matches!(result, MemberResult::Sequenced(_)));
-    assert!(sequenced && effects.records.iter().all(|record| record.outcome.is_committed()), "every one settles");
+    assert!(
+        sequenced && effects.records.iter().all(|record| record.outcome.is_committed()),
+        "every settlement commits"
+    );
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(u64::try_from(APPLIED).unwrap_or(u64::MAX)));
     group.bench_function(format!("{APPLIED} settlements"), |bencher| bencher.iter(run));

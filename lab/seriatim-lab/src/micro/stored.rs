@@ -53,7 +53,7 @@ impl StoredReplica {
         self.entries += 1;
         let entry = LogEntry { log_time: NOW, payload }.encode();
         let position = Bytes::copy_from_slice(&self.entries.to_le_bytes());
-        self.state.apply(&Serial, self.entries, Some(&entry), position).expect("the entry is sound").result
+        self.state.apply(&Serial, self.entries, Some(&entry), position).expect("the entry is valid").result
     }
 
     /// Applies a bundle of these transactions, and returns the resulting batch.
@@ -73,7 +73,7 @@ impl StoredReplica {
             | EntryResult::Configured { .. }
             | EntryResult::Attested(_)
             | EntryResult::RegistryUpdated
-            | EntryResult::Nothing) => panic!("no batch came of it: {other:?}"),
+            | EntryResult::Nothing) => panic!("the bundle produced no batch: {other:?}"),
         }
     }
 
@@ -98,7 +98,7 @@ impl StoredReplica {
         let epoch = self.state.configuration().validators.epoch;
         let before = self.state.live_outputs();
         self.apply(LogPayload::Bundle(certified(&transactions, self.state.head().size, epoch)));
-        assert_eq!(self.state.live_outputs(), before + OUTPUTS, "every issue happens");
+        assert_eq!(self.state.live_outputs(), before + OUTPUTS, "every issuance commits");
         let begun = Instant::now();
         self.state.flush().expect("the store can be written");
         begun.elapsed()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::strategy::{CostModel, StrategyConfig};
 use serde::Serialize;
 
-use crate::line::FittedLine;
+use crate::linear_fit::FittedLine;
 use bench::report::count;
 
 /// The maximum number of settlements per transaction. The ledger's limits allow about 250, but the rest of the
@@ -129,7 +129,7 @@ mod tests {
     fn the_slow_ledger_model_gives_the_published_figures() {
         let costs = Costs::from(SLOW_LEDGER);
         let rate = |strategy: &str, parties| {
-            costs.rate(&strategy.parse().expect("a strategy"), parties).expect("the model says")
+            costs.rate(&strategy.parse().expect("a strategy"), parties).expect("the model predicts a rate")
         };
         near(rate("serial", 1), 3.85);
         near(rate("batching:50", 1), 66.7);
@@ -154,6 +154,6 @@ mod tests {
         near(fitted.latency_per_settlement, 0.01);
         near(fitted.capacity(50), 12_500.0);
         near(Costs::from(fitted.model()).capacity(50), 12_500.0);
-        assert_eq!(fit(&alone[..1], &busy), None, "one point is no line");
+        assert_eq!(fit(&alone[..1], &busy), None, "a line needs more than one point");
     }
 }

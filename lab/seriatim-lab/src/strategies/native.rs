@@ -529,7 +529,7 @@ mod tests {
         ] {
             let strategy: StrategyConfig = text.parse().expect("a strategy");
             assert_eq!(in_flight(&strategy, 1), load, "{text}");
-            let rate = costs.rate(&strategy, POSITIONS).expect("the model says");
+            let rate = costs.rate(&strategy, POSITIONS).expect("the model predicts a rate");
             assert!(rate.is_finite() && rate > 0.0, "{text}: {rate}");
         }
     }

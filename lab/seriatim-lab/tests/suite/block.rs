@@ -91,7 +91,7 @@ fn run(plan: &BlockPlan) -> i128 {
 
 fn plan_of(transactions: Vec<Transaction>) -> BlockPlan {
     let plan = plan(&block(transactions), 1, context()).unwrap();
-    assert_eq!(Quantity::new(run(&plan)), plan.supply, "what is live is what was issued");
+    assert_eq!(Quantity::new(run(&plan)), plan.supply, "the unspent total equals the issued supply");
     plan
 }
 

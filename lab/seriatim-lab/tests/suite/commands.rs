@@ -2,7 +2,7 @@
 
 use testing::skipped;
 
-mod program;
+mod binary;
 mod bench;
 mod chaos;
 mod check;

@@ -101,7 +101,7 @@ async fn a_prover_continues_from_the_restored_ledger_and_refuses_lost_batches() 
         let why = stuck(start(std::slice::from_ref(&address), 7, &files)).await;
         let named = |copy: &Path| why.contains(copy.to_str().unwrap());
         assert!(why.contains("remove these files") && named(&kept[1]) && !named(&kept[0]), "{why}");
-        assert_eq!(attested_batch(&client).await, before, "and nothing is said of true evidence");
+        assert_eq!(attested_batch(&client).await, before, "the stuck prover attests nothing");
     }
 
     fs::rename(&saved_marker, &marker).unwrap();

@@ -1,7 +1,7 @@
 //! Policies on a cluster that is only partly upgraded. `scripts/rehearse-upgrade` does the same with a released binary.
 
 use ledger::protocol::Protocol;
-use test_cluster::liars::start_outdated_validator;
+use test_cluster::byzantine::start_outdated_validator;
 
 use super::*;
 

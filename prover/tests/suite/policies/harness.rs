@@ -22,7 +22,7 @@ use ledger::{
 
 use crate::honest::with_prover;
 use crate::support::{TestLedger, identity, key};
-use crate::{fixture, liar};
+use crate::{fixture, forger};
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
 /// The keys 0 to 4 are the founding keys of the parties in random histories.
@@ -177,7 +177,7 @@ impl ProvedLedger {
             Head { batch: frontier.batch + 1, epoch: frontier.epoch, log_time, ..*self.ledger.commitments.head() };
         let testimony =
             Testimony { head, lines: transactions.iter().map(line).collect(), groups: Vec::new(), change: None };
-        liar::chunks(&testimony, &self.replay, self.chunk_size)
+        forger::chunks(&testimony, &self.replay, self.chunk_size)
     }
 
     /// The verdicts of the replay alone and of the solver alone. The solver gets no help from the stateless rules.

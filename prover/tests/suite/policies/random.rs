@@ -139,7 +139,7 @@ fn the_replay_and_the_solver_each_refute_exactly_what_the_ledger_refuses() {
             let verdicts = ledger.verdicts(&ledger.forced(&batch));
             let is_placed = !ledger.submit(std::slice::from_ref(&batch))[0].entries.is_empty();
             let agrees = |it: &Verdict| if is_placed { it.is_proved() } else { matches!(it, Verdict::Refuted(_)) };
-            assert!(verdicts.iter().all(agrees), "placed: {is_placed}, {verdicts:?}, {batch:?}");
+            assert!(verdicts.iter().all(agrees), "sequenced: {is_placed}, {verdicts:?}, {batch:?}");
             reached.insert((batch[0].policy_change().map(|it| std::mem::discriminant(&it.change.action)), is_placed));
         }
     }

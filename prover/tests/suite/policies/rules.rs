@@ -15,8 +15,8 @@ use super::harness::{
     HOUR_MS, ProvedLedger, authorization, id_after, party, public, quorum, says, set_single, signatures, signed,
 };
 use crate::exported::{assert_other_solvers_agree, library, obligations};
+use crate::forger;
 use crate::honest::with_prover;
-use crate::liar;
 
 /// Party 0 has spend keys 10, 11 and 100, admin keys 20 and 21, and recovery keys 30 and 31 with a delay of two hours. Each
 /// threshold is 2.
@@ -214,7 +214,7 @@ fn an_expired_change_is_refuted_whatever_its_outcome() {
     let mut chunks = ledger.forced(&[change]);
     assert!(ledger.verdicts(&chunks).iter().all(|verdict| says(verdict, "committed")));
     chunks[0].entries[0].outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time: ledger.now });
-    liar::recompute_commitments(&mut chunks[0]);
+    forger::recompute_commitments(&mut chunks[0]);
     assert!(ledger.verdicts(&chunks).iter().all(|verdict| says(verdict, "must commit")));
 }
 

@@ -1,6 +1,6 @@
 //! The ways in which a replay can start, and the encodings from before protocol 11.
 
-use checker::copy::{self, MemoryCopy};
+use checker::checkpoint::{self, MemoryCopy};
 use checker::policies::ReplayedPolicies;
 use checker::state::{Snapshot, SnapshotFault};
 use checker::{Chunk, Finding, Replay, ReplayCopy};
@@ -41,7 +41,7 @@ fn evidence_and_checkpoints_keep_their_encoding_until_policies_are_activated() {
 #[test]
 fn checkpoints_and_partial_snapshots_carry_policies() {
     let (mut ledger, mut bytes) = (rotated(), Vec::new());
-    copy::write(&ledger.replay, &mut bytes).unwrap();
+    checkpoint::write(&ledger.replay, &mut bytes).unwrap();
     assert_eq!(MemoryCopy::from_bytes(&bytes).unwrap().to_bytes(), bytes);
     let checkpoint = ReplayCopy::from_bytes(&bytes).unwrap().replay(identity().cluster, 1).unwrap();
     let partial = Snapshot { whole: false, ..ledger.replay.snapshot().unwrap() };

@@ -8,10 +8,10 @@ use desk_engine::{KeptAction, KeptState};
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::clerks::{AUTHORS, CHECKER, Clerks, RETRY_PAUSE};
 use super::model::{DayModel, Dossier};
-use super::scenes::FIRMS;
-use super::written::{Amount, CalendarDay, DayStep, UNHELD, Written};
+use super::requests::{Amount, CalendarDay, DayStep, UNHELD, Written};
+use super::scenarios::FIRMS;
+use super::users::{AUTHORS, CHECKER, Clerks, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::desks::orders::Trader;
 

@@ -12,8 +12,8 @@ use ledger::setting::Setting;
 use state::LedgerState;
 use tokio::time::sleep;
 
-use super::clerks::{AUTHORS, RETRY_PAUSE};
-use super::twins::{Route, Twins, token};
+use super::shared_keys::{Route, Twins, token};
+use super::users::{AUTHORS, RETRY_PAUSE};
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::Trader;
 

@@ -12,8 +12,8 @@ use desk_engine::{KeptAction, KeptState};
 use ledger::{EventKind, Limits, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use state::BatchRecord;
 
+use super::requests::{CalendarDay, DayStep, KeptVersion, Written, number_of};
 use super::transfers::{self, Transfer};
-use super::written::{CalendarDay, DayStep, KeptVersion, Written, number_of};
 use crate::check::Property;
 use crate::sim::desks::books::is_marker;
 use crate::sim::desks::hosts::DeskHost;

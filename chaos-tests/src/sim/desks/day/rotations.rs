@@ -14,9 +14,9 @@ use ledger::policy::{Policy, Quorum};
 use ledger::protocol::Protocol;
 use tokio::time::{sleep, timeout};
 
-use super::clerks::{ADMINISTRATOR, RETRY_PAUSE};
+use super::shared_keys::{Route, Twins};
 use super::stops::{StopKind, renamed};
-use super::twins::{Route, Twins};
+use super::users::{ADMINISTRATOR, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::desks::hosts::{DeskHost, key_at};

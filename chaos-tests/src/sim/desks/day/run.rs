@@ -10,11 +10,11 @@ use ledger::protocol::Protocol;
 use ledger::{AssetDescription, LogTime};
 use tokio::time::{sleep, timeout};
 
-use super::clerks::Clerks;
 use super::model::DayModel;
-use super::scenes::FIRMS;
-use super::twins::Twins;
-use super::written::{APPROVAL_ABOVE, Amount, HOUSE, SYMBOLS, USUAL_TOLERANCE};
+use super::requests::{APPROVAL_ABOVE, Amount, HOUSE, SYMBOLS, USUAL_TOLERANCE};
+use super::scenarios::FIRMS;
+use super::shared_keys::Twins;
+use super::users::Clerks;
 use crate::check::Property;
 use crate::sim::clock::EPOCH_MILLIS;
 use crate::sim::cluster::ClusterOptions;

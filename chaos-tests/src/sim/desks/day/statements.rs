@@ -3,10 +3,10 @@
 use desk_engine::{AssetBalance, Sight, Statement, StatementRequest};
 use ledger::LogTime;
 
-use super::clerks::Clerks;
 use super::model::DayModel;
+use super::requests::SYMBOLS;
 use super::transfers::balance;
-use super::written::SYMBOLS;
+use super::users::Clerks;
 use crate::check::Property;
 use crate::sim::desks::orders::{Trader, asset};
 

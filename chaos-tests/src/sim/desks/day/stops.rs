@@ -13,9 +13,9 @@ use futures::future::join_all;
 use ledger::AssetType;
 use tokio::time::{sleep, timeout};
 
-use super::clerks::{ADMINISTRATOR, AUTHORS, CHECKER, RETRY_PAUSE};
-use super::twins::{Route, Twins, amount, token};
-use super::written::CalendarDay;
+use super::requests::CalendarDay;
+use super::shared_keys::{Route, Twins, amount, token};
+use super::users::{ADMINISTRATOR, AUTHORS, CHECKER, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};

@@ -3,7 +3,7 @@
 use desk_engine::{EngineError, KeptAction, KeptState, KeptView};
 
 use super::model::{DayModel, Versions};
-use super::written::{CalendarDay, DayStep, KeptVersion, number_of};
+use super::requests::{CalendarDay, DayStep, KeptVersion, number_of};
 use crate::check::Property;
 
 /// The model's state at the start of a request for an instruction.

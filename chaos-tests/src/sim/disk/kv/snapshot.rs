@@ -10,7 +10,7 @@ use storage::{FileEntry, Manifest, SnapshotSink, SnapshotSource, StorageFault, T
 
 use super::{KvMedium, KvRows, lock_if_alive};
 use crate::check::Property;
-use crate::dice::lock;
+use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::disk::Corruption;
 

@@ -6,7 +6,7 @@ use ledger::governance::{GovernanceStatus, Quorum};
 use proto::Problem;
 
 use super::file::{ChangeFile, unusable};
-use super::{SettingsEdit, SubmitArguments, prepare, submit, words};
+use super::{SettingsEdit, SubmitArguments, description, prepare, submit};
 use crate::cli::endpoints::Endpoints;
 
 /// The progress of appointing the first governors.
@@ -50,8 +50,8 @@ pub(in crate::cli) async fn appoint(
             ChangeFile::read(path)?
         }
     };
-    if let Some(missing) = words::missing_signatures(&file.signed).first() {
-        let fingerprint = words::fingerprint(&file.signed.change);
+    if let Some(missing) = description::missing_signatures(&file.signed).first() {
+        let fingerprint = description::fingerprint(&file.signed.change);
         return Ok(Appointment::Unsigned { missing: missing.required, fingerprint });
     }
     submit(endpoints, &SubmitArguments { file: path.to_owned(), allow_stop: true }).await?;

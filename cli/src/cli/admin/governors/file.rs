@@ -16,7 +16,7 @@ use proto::{Problem, ProblemKind};
 use seams::shell;
 use serde_json::json;
 
-use super::{risks, words};
+use super::{description, risks};
 use crate::cli::text::CommandOutput;
 
 /// The first line of a change file, which ends with the format version. Governors' machines are rarely upgraded, so any
@@ -72,7 +72,7 @@ impl ChangeFile {
     }
 
     pub(super) fn words(&self) -> String {
-        format!("Ledger: {}\n{}", escaped(&self.ledger), words::of(&self.signed))
+        format!("Ledger: {}\n{}", escaped(&self.ledger), description::of(&self.signed))
     }
 
     /// Parses and verifies a change file. Errors never quote a file of another kind, because that file may be a private
@@ -119,7 +119,7 @@ impl ChangeFile {
     }
 
     pub(super) fn next_command(&self, path: &Path) -> String {
-        match words::missing_signatures(&self.signed).as_slice() {
+        match description::missing_signatures(&self.signed).as_slice() {
             [] => format!("seriatim admin submit {}", shell::path(path)),
             _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", shell::path(path)),
         }
@@ -127,7 +127,7 @@ impl ChangeFile {
 
     /// Builds the command output, which describes the change and names the next command to run.
     pub(super) fn output(&self, path: &Path) -> CommandOutput {
-        let (next, missing) = (self.next_command(path), words::missing_signatures(&self.signed));
+        let (next, missing) = (self.next_command(path), description::missing_signatures(&self.signed));
         let still_to_sign: Vec<_> = missing
             .iter()
             .map(
@@ -137,7 +137,7 @@ impl ChangeFile {
         let json = json!({
             "file": path.display().to_string(),
             "ledger": self.ledger,
-            "fingerprint": words::fingerprint(&self.signed.change),
+            "fingerprint": description::fingerprint(&self.signed.change),
             "change": json::value(SignedChangeView::from(&self.signed)),
             "warnings": risks::of(&self.signed.change),
             "still_to_sign": still_to_sign,

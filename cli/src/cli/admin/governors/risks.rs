@@ -5,8 +5,8 @@ use json::governance::period;
 use ledger::Party;
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
 
+use super::description::date;
 use super::edit::is_shorter;
-use super::words::date;
 
 pub(super) fn of(change: &GovernedChange) -> Vec<String> {
     [of_governors(change), of_processes(change), of_history(change)].into_iter().flatten().collect()

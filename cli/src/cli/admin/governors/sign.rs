@@ -10,7 +10,7 @@ use ledger::governance::{GovernedChange, SIGNATURES_MAX};
 use proto::Problem;
 
 use super::file::{ChangeFile, unusable};
-use super::{refusal, words};
+use super::{description, refusal};
 use crate::cli::text::CommandOutput;
 
 #[derive(Debug, Args)]
@@ -59,7 +59,7 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     signing.map_err(|fault| unusable(path, fault))?;
     let mut output = file.output(path);
     if asks {
-        output.text = format!("{}\n\nNext: {}", words::signers(&file.signed).join("\n"), file.next_command(path));
+        output.text = format!("{}\n\nNext: {}", description::signers(&file.signed).join("\n"), file.next_command(path));
     }
     Ok(output)
 }

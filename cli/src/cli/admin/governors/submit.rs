@@ -11,7 +11,7 @@ use serde_json::json;
 use super::file::ChangeFile;
 use super::nodes::{LedgerView, refuse_stop};
 use super::status::member_steps;
-use super::{refusal, words};
+use super::{description, refusal};
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 use crate::cli::text::CommandOutput;
 
@@ -31,7 +31,7 @@ pub(in crate::cli::admin) async fn submit(
 ) -> Result<CommandOutput, Problem> {
     let signed = ChangeFile::read(&arguments.file)?.signed;
     if let Err(fault) = signed.verify() {
-        let missing = words::missing_signatures(&signed).into_iter().map(|missing| {
+        let missing = description::missing_signatures(&signed).into_iter().map(|missing| {
             let keys: Vec<String> = missing.keys.iter().map(ToString::to_string).collect();
             format!(". Still to sign: {} of {}", missing.required, keys.join(", "))
         });

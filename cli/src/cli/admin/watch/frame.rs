@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ::node::api::checkup::BACKUP_REPORT_AGE_MAX;
+use ::node::api::diagnostics::BACKUP_REPORT_AGE_MAX;
 use client::visible_text;
 use proto::convert::ProofStatus;
 use proto::wire;

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::Repository;
-use ::node::api::checkup::BACKUP_REPORT_AGE_MAX;
+use ::node::api::diagnostics::BACKUP_REPORT_AGE_MAX;
 use ledger::coverage::BatchSet;
 use proto::convert::batch_set;
 use proto::wire;

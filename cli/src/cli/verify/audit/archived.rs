@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use borsh::{BorshDeserialize, BorshSerialize};
-use checker::{Replay, copy};
+use checker::{Replay, checkpoint};
 use clap::Args;
 use client::archive::ArchivedRestore;
 use client::{ArchiveAudit, AuditProgress};
@@ -125,7 +125,7 @@ impl ArchiveArguments {
 fn save(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()> {
     seams::files::replace_by(path, 0o600, |file| {
         file.write_all(&canonical_bytes(&(MAGIC, saved, saved.checksum())))?;
-        copy::write(replay, file)
+        checkpoint::write(replay, file)
     })
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::typed;
+use crate::cli::parsers;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -144,5 +144,5 @@ pub(in crate::cli::wallet) struct RoleOptions {
 
 /// Parses a recovery delay. A unit is required, because `72` would otherwise mean seconds.
 fn delay(text: &str) -> Result<Duration, String> {
-    if text.trim().parse::<u64>().is_ok() { Err("add a unit, as in 72h".to_owned()) } else { typed::expiry(text) }
+    if text.trim().parse::<u64>().is_ok() { Err("add a unit, as in 72h".to_owned()) } else { parsers::expiry(text) }
 }

@@ -78,7 +78,7 @@ async fn running_clients_go_on_when_their_ledger_becomes_private_and_outsiders_a
     assert_eq!(
         asked.unwrap_err().kind,
         ProblemKind::Unauthenticated,
-        "\"unknown\" could pass for \"never happened\""
+        "\"unknown\" could be mistaken for \"never happened\""
     );
     let paid =
         json!({ "action": "pay", "reference": "later", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
@@ -147,7 +147,7 @@ async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
     assert_eq!(
         venue.administer("POST /v1/passes", &give().await)["valid_until"],
         prepared["valid_until"],
-        "the longer one stays"
+        "the credential that expires later is retained"
     );
     let account = Account::open(&client(&venue), dave.clone()).await.unwrap().with_reference("own".parse().unwrap());
     assert!(account.issue("DAVE".parse().unwrap(), dave.party(), Quantity::new(7)).await.unwrap().is_committed());

@@ -206,7 +206,7 @@ async fn on_a_private_ledger_every_route_shows_each_caller_only_what_is_its_own(
     command.extend(venue.address("tls_flags").split(' '));
     assert!(run(&command).await.status.success());
     for (name, text) in unpacked(Path::new(&bundle)) {
-        assert!(!venue.marks().iter().any(|mark| contains(text.as_bytes(), mark)), "{name} has a mark");
+        assert!(!venue.marks().iter().any(|mark| contains(text.as_bytes(), mark)), "{name} contains private data");
     }
     assert!(venue.dev.interrupt());
 }

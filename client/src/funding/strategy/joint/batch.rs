@@ -10,9 +10,9 @@ use seams::compiled_once;
 use tokio::time::{Instant, sleep};
 
 use super::super::attempt::may_succeed_later;
-use super::super::loan::Loan;
 use super::super::outbox::PendingDelivery;
 use super::super::request::{Settled, Unsettled};
+use super::super::reservation::Loan;
 use super::super::swapper::result_of;
 use super::{JointFault, JointParties, JointSwap};
 use crate::connection::rebuild::Rebuilds;

@@ -197,7 +197,7 @@ impl Active {
     /// before.
     #[cfg(test)]
     pub(super) fn make_syncs_fail(&mut self) -> File {
-        let device = OpenOptions::new().write(true).open("/dev/null").expect("every machine has it");
+        let device = OpenOptions::new().write(true).open("/dev/null").expect("/dev/null always exists");
         std::mem::replace(&mut self.file, device)
     }
 

@@ -60,7 +60,7 @@ impl RecordPositions {
 
     pub(super) fn purge_through(&mut self, index: u64) {
         let purged = index.saturating_add(1).saturating_sub(self.begin).min(self.count());
-        self.positions.drain(..usize::try_from(purged).expect("not more than there are"));
+        self.positions.drain(..usize::try_from(purged).expect("the purged count is at most the length"));
         self.begin += purged;
     }
 }

@@ -113,7 +113,7 @@ fn check_complete(durable: &DurableLog, directory: &Path) -> Result<(), StorageF
         return Ok(());
     }
     let index = if known.start == begin { known.end } else { begin };
-    debug_assert!(index <= last, "what is known lies inside the extent");
+    debug_assert!(index <= last, "the indexed entries lie inside the extent");
     Err(StorageFault::Hole { location: directory.to_path_buf(), index, begin, end: durable.extent.end() })
 }
 

@@ -12,8 +12,8 @@ use rusqlite::types::Type;
 use rusqlite::{OptionalExtension, Params, Result, Row, params};
 use trades::{CalendarDay, TradeDifference};
 
+use super::line_state::{LineName, references_of};
 use super::matching::difference;
-use super::standing::{LineName, references_of};
 use crate::files::planned::PlannedLine;
 use crate::files::repeats::{FileIndex, OtherLines, ReferenceUse, content_of, hash_of, integer};
 use crate::model::calendar::DeskTimeZone;

@@ -7,8 +7,8 @@ use tokio::sync::Mutex;
 use trades::{LineDue, LineReason, LineStatus, TradeDifference};
 
 use super::counterparts::Counterpart;
+use super::line_state::{LineName, Standing, instruction_of};
 use super::matching::{LineSide, SideWork};
-use super::standing::{LineName, Standing, instruction_of};
 use super::stops::LineStop;
 use crate::base::error::EngineError;
 use crate::base::keyed::KeyedRef;

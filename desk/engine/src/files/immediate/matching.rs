@@ -20,7 +20,7 @@ use client::{Client, look_alike};
 use ledger::{Leg, Party, SettlementReference};
 use trades::{LineReason, TradeDifference};
 
-use super::standing::{LineName, Standing, Standings, instruction_of, is_proposal_of, matched, references_of};
+use super::line_state::{LineName, Standing, Standings, instruction_of, is_proposal_of, matched, references_of};
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::files::plan::{SideOfTrade, reference_taken};
 use crate::files::report::LineReport;

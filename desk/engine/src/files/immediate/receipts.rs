@@ -7,8 +7,8 @@
 use ledger::{Leg, SettlementReference};
 use trades::{LineReason, LineStatus};
 
+use super::line_state::{LineName, Standing};
 use super::matching::difference;
-use super::standing::{LineName, Standing};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
 use crate::files::planned::PlannedLine;

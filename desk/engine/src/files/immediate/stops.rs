@@ -16,7 +16,7 @@ use ledger::Party;
 use proto::Problem;
 use trades::{LineDue, LineReason};
 
-use super::standing::{LineName, Standing};
+use super::line_state::{LineName, Standing};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
 use crate::files::plan::{LineWork, reference_taken};

@@ -8,7 +8,7 @@ use trades::{CalendarDay, LineDue};
 use super::{Keeping, contradiction};
 use crate::base::error::{EngineError, parsed};
 use crate::files::amendments::RowOptions;
-use crate::files::immediate::standing::Standing;
+use crate::files::immediate::line_state::Standing;
 use crate::files::lines::FileSession;
 use crate::files::plan::{LinePlan, LineWork, TRADE_EXPIRES_IN};
 use crate::files::planned::PlannedLine;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ledger::LogTime;
 use rusqlite::{Connection, ErrorCode, ffi};
 
-use super::alike;
+use super::normalised_references;
 use super::tables::{TABLES_1, TABLES_2};
 use crate::base::disk::{DeskDisk, LOCK_TIMEOUT};
 use crate::base::error::DeskFault;
@@ -43,7 +43,7 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
             ))
         }
         1 => {
-            alike::add_second_rows(connection)?;
+            normalised_references::add_second_rows(connection)?;
             // The outbox of a format 1 journal, and the cursors that it has issued, belong to its own history.
             connection.execute("UPDATE origin SET is_outbox_own = 1, plain_until = ?", [i64::MAX]).map(drop)
         }

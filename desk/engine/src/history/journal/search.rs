@@ -12,7 +12,7 @@ use crate::base::error::parsed;
 use crate::base::sqlite::{decoded, integer};
 use crate::history::names::Names;
 use crate::model::record::{SettlementRecord, SettlementStatus};
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 
 /// The maximum number of rows scanned for one page. The scan then stops even if it found nothing, because it blocks
 /// instructions from using the journal.

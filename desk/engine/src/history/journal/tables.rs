@@ -9,8 +9,8 @@ use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, Head, Party, SettlementEvent, SettlementReference, TermsId, TransactionId};
 use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 
-use super::alike;
 use super::gaps::{GapCause, HistoryPoint, JournalGap};
+use super::normalised_references;
 use crate::base::sqlite::{decoded, integer};
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
@@ -228,7 +228,8 @@ impl JournalTables<'_> {
         self.has_forgotten.store(true, Ordering::Relaxed);
         let transaction = self.connection.unchecked_transaction()?;
         for (party, reference) in references {
-            for form in [reference.to_string()].into_iter().chain(alike::other_form(reference.as_str())) {
+            for form in [reference.to_string()].into_iter().chain(normalised_references::other_form(reference.as_str()))
+            {
                 let row = params![form, party.as_bytes(), sent.as_bytes()];
                 self.execute("INSERT OR IGNORE INTO forgotten VALUES (?, ?, ?)", row)?;
             }

@@ -14,7 +14,7 @@ use std::io;
 use client::{AddressBook, quoted_text};
 use ledger::{Party, Symbol};
 
-use super::memory::{NameMemory, RememberedName};
+use super::bindings::{NameMemory, RememberedName};
 
 /// Advice for a name that the desk keeps bound to its old party.
 pub(super) const HOW_TO_CHANGE: &str =

@@ -11,7 +11,7 @@ use proto::{Problem, ProblemKind};
 use super::{DryRequest, DryRunView, DryRuns, LedgerFindings};
 use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
-use crate::settle::order::Subject;
+use crate::settle::ordering::Subject;
 use crate::settle::proposals::{expect_open, has_ended_by, nothing_locked};
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
 use crate::settle::swap::DeskSwap;

@@ -11,7 +11,7 @@ use crate::model::caller::Caller;
 use crate::model::control::HoldLevel;
 use crate::model::instruction::Instruction;
 use crate::model::request::KeptRequest;
-use crate::model::sight::Sight;
+use crate::model::visibility::Sight;
 use crate::settle::daily_totals::Delivery;
 
 #[derive(Debug)]

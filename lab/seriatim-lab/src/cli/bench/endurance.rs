@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::value_parser;
-use seriatim::cli::typed;
+use seriatim::cli::parsers;
 
 use super::ReportArguments;
 use crate::endurance::{self, EndurancePlan, Maintenance, ReaderPlan};
@@ -31,7 +31,7 @@ pub(crate) struct EnduranceArguments {
     #[arg(long, value_name = "MB", default_value_t = 1_000)]
     fill_mb: u32,
     /// How long to measure
-    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = typed::seconds(30..=86_400))]
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = parsers::seconds(30..=86_400))]
     duration: u64,
     /// Settlements offered per second [default: half of the measured peak]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
@@ -40,10 +40,10 @@ pub(crate) struct EnduranceArguments {
     #[arg(long, value_enum, value_name = "OPERATIONS", value_delimiter = ',')]
     skip: Vec<Maintenance>,
     /// How long to measure the control; 0 omits it [default: a fifth of the duration, at most 2m]
-    #[arg(long, value_name = "TIME", value_parser = typed::seconds(0..=3_600))]
+    #[arg(long, value_name = "TIME", value_parser = parsers::seconds(0..=3_600))]
     control: Option<u64>,
     /// Before the operations, offer the load for this long with subscribers and reads of old history
-    #[arg(long, value_name = "TIME", value_parser = typed::seconds(0..=3_600))]
+    #[arg(long, value_name = "TIME", value_parser = parsers::seconds(0..=3_600))]
     readers: Option<u64>,
     /// Number of subscribers, each of which watches one trading party
     #[arg(long, value_name = "COUNT", default_value_t = 1_000, requires = "readers", value_parser = value_parser!(u16).range(0..=3_000))]

@@ -14,7 +14,7 @@ use clap::value_parser;
 use super::ReportArguments;
 use seriatim::cli::bench::load::pairs_for;
 use seriatim::cli::bench::run::{self, RunOptions, TargetCluster};
-use seriatim::cli::{fresh_run, typed};
+use seriatim::cli::{fresh_run, parsers};
 
 const EXAMPLES: &str = "\
 First, a closed loop finds the capacity of the cluster. Then open loops offer 25, 50, 75, 100, 150 and 200 % of it. Finally, \
@@ -32,10 +32,10 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ScaleArguments {
     /// How long to measure each run, in seconds
-    #[arg(long, default_value_t = 5, value_parser = typed::seconds(1..=3_600))]
+    #[arg(long, default_value_t = 5, value_parser = parsers::seconds(1..=3_600))]
     duration: u64,
     /// How long to run each load before measuring, in seconds
-    #[arg(long, default_value_t = 2, value_parser = typed::seconds(0..=3_600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(0..=3_600))]
     warm_up: u64,
     /// Settlements in flight in the closed loops; use enough that waiting for responses does not limit the rate
     #[arg(long, default_value_t = 1_024, value_parser = value_parser!(u32).range(1..=100_000))]

@@ -20,7 +20,7 @@ use ledger::{AssetType, Quantity, TransactionId};
 
 use super::ReportArguments;
 use seriatim::cli::demo::single_clients;
-use seriatim::cli::{fresh_run, progress, typed};
+use seriatim::cli::{fresh_run, parsers, progress};
 
 /// The values of the cost model's `processors` setting with which commands are measured. The command rate must not
 /// depend on this setting.
@@ -78,10 +78,10 @@ pub(crate) struct StrategiesArguments {
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
     /// Native: how long to measure each run, in seconds
-    #[arg(long, default_value_t = 5, value_parser = typed::seconds(1..=3_600))]
+    #[arg(long, default_value_t = 5, value_parser = parsers::seconds(1..=3_600))]
     seconds: u64,
     /// Native: how long to run each load before measuring, in seconds
-    #[arg(long, default_value_t = 2, value_parser = typed::seconds(0..=3_600))]
+    #[arg(long, default_value_t = 2, value_parser = parsers::seconds(0..=3_600))]
     warm_up: u64,
     /// Keep pending settlements in a durable outbox, like an application that must survive being killed
     #[arg(long)]

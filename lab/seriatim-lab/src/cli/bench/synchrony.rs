@@ -14,7 +14,7 @@ use launcher::{ExtraArguments, LocalCluster, LocalOptions};
 
 use super::ReportArguments;
 use super::strategies::{AuditSummary, finish};
-use seriatim::cli::{fresh_run, typed};
+use seriatim::cli::{fresh_run, parsers};
 
 /// The thread counts per node that the thread scaling benchmark measures.
 const THREADS: [usize; 4] = [1, 2, 4, 8];
@@ -61,7 +61,7 @@ pub(crate) struct SynchronyArguments {
     #[arg(long, value_enum, value_delimiter = ',')]
     part: Vec<SynchronyPart>,
     /// Duration of each thread and validator scaling run, in seconds
-    #[arg(long, default_value_t = 5, value_parser = typed::seconds(1..=3_600))]
+    #[arg(long, default_value_t = 5, value_parser = parsers::seconds(1..=3_600))]
     seconds: u64,
     /// Voting nodes of the temporary clusters
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..=5))]

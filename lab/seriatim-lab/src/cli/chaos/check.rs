@@ -11,7 +11,7 @@ use chaos_tests::live::{ClientWorkload, DeploymentOptions, check_deployment};
 use chaos_tests::report::{LiveReport, RunResult};
 use client::Access;
 use seriatim::cli::endpoints::TlsArgs;
-use seriatim::cli::typed;
+use seriatim::cli::parsers;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
@@ -40,7 +40,7 @@ Example:
   seriatim chaos check --cluster staging --endpoints a:7400,b:7400,c:7400 --duration 5m")]
 pub(crate) struct CheckArguments {
     /// The address of every node. Do not use a load balancer: the check compares the nodes with each other
-    #[arg(long, alias = "endpoint", required = true, env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = typed::address)]
+    #[arg(long, alias = "endpoint", required = true, env = "SERIATIM_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parsers::address)]
     endpoints: Vec<String>,
     /// The cluster's name, as confirmation that the check may write to it
     #[arg(long, value_name = "NAME")]
@@ -49,7 +49,7 @@ pub(crate) struct CheckArguments {
     #[arg(long, default_value = "60s", value_parser = positive_duration)]
     duration: Duration,
     /// How long to wait for unavailable nodes before and after the workloads, and for the provers to catch up
-    #[arg(long, default_value = "2m", value_parser = typed::duration, value_name = "DURATION")]
+    #[arg(long, default_value = "2m", value_parser = parsers::duration, value_name = "DURATION")]
     wait: Duration,
     /// Number of concurrent clients
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..1_000))]
@@ -71,7 +71,7 @@ pub(crate) struct CheckArguments {
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    Some(typed::duration(text)?)
+    Some(parsers::duration(text)?)
         .filter(|duration| duration.as_secs() > 0)
         .ok_or_else(|| "the duration must be at least 1s".to_owned())
 }

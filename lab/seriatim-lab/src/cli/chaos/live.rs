@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use chaos_tests::live::{self, ClientWorkload, Fault, LiveOptions, NetworkChoice};
 use chaos_tests::report::RunResult;
 use clap::ValueEnum;
-use seriatim::cli::typed;
+use seriatim::cli::parsers;
 use service::telemetry;
 
 use super::results;
@@ -39,7 +39,7 @@ Examples:
   seriatim chaos run --driver 'python3 client/python/tests/driver.py'")]
 pub(crate) struct RunArguments {
     /// How long to inject faults
-    #[arg(long, default_value = "60s", value_parser = typed::duration)]
+    #[arg(long, default_value = "60s", value_parser = parsers::duration)]
     duration: Duration,
     /// Minimum number of client calls. On a slow machine, the run is extended to reach this number, up to four times
     /// the duration
@@ -103,7 +103,7 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     let seed = arguments.seed.unwrap_or_else(|| seriatim::cli::fresh_run() % 1_000_000);
     let directory = results::directory(arguments.out.clone(), &seed.to_string())?;
     let options = LiveOptions {
-        program: launcher::programs::product()?,
+        program: launcher::binaries::product()?,
         seed,
         duration: arguments.duration,
         operations: arguments.operations,

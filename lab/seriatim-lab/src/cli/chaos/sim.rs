@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use chaos_tests::check::Property;
 use chaos_tests::sim::fault::SimFault;
-use chaos_tests::sim::thief::StolenKey;
+use chaos_tests::sim::stolen_keys::StolenKey;
 use chaos_tests::{SeedReport, SimulationOptions, history, simulate_with_history};
-use seriatim::cli::typed;
+use seriatim::cli::parsers;
 
 /// Run whole clusters in one thread, with simulated time, network and disks
 ///
@@ -132,7 +132,7 @@ pub(crate) struct SimArguments {
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    match typed::duration(text) {
+    match parsers::duration(text) {
         Ok(Duration::ZERO) => Err("the duration must be greater than zero".to_owned()),
         other => other,
     }

@@ -2,7 +2,7 @@
 //! that binary.
 use std::process::Output;
 
-use super::program::seriatim;
+use super::binary::seriatim;
 
 fn report(output: &Output) -> serde_json::Value {
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::program::{path, seriatim};
+use super::binary::{path, seriatim};
 use super::skipped::skipped;
 
 /// The default duration of the fault test with real processes, in seconds. `SERIATIM_CHAOS_SECONDS` overrides it.

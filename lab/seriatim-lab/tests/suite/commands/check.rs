@@ -15,7 +15,7 @@ use tls::Role;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, Command};
 
-use super::program::path;
+use super::binary::path;
 
 /// A running `chaos check`. Its workloads continue until [`Self::stop`].
 struct RunningCheck {

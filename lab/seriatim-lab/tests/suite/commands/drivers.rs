@@ -6,7 +6,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::program::{path, seriatim};
+use super::binary::{path, seriatim};
 
 fn run_with(driver: &str, directory: &Path) -> Output {
     let options = "chaos run --seed 1 --duration 4s --faults kill-leader --workloads bank --clients 1 --validators 0 --no-prover --json";

@@ -1,6 +1,6 @@
 //! Tests that `seriatim help` covers the commands of the test harness.
 
-use super::program::seriatim;
+use super::binary::seriatim;
 
 #[test]
 fn the_help_command_shows_the_options_of_the_test_harness() {

@@ -1,0 +1,258 @@
+//! Two desks with the same keys, and every route by which a payment reaches them.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use desk_engine::{
+    Caller, DaySettings, Engine, FileOptions, KeptAction, KeptChange, KeptName, KeptRequest, KeptView, LineReport,
+    Sight,
+};
+use futures::{StreamExt, stream};
+use ledger::{AssetDescription, AssetType, Quantity};
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::users::{AUTHORS, CHECKER, NamedCaller, RETRY_PAUSE};
+use crate::check::Property;
+use crate::rng::Dice;
+use crate::sim::desks::hosts::DeskHost;
+use crate::sim::desks::orders::{Trader, asset};
+use crate::sim::desks::venue::Venue;
+use crate::sim::world::{Simulation, TraceEvent};
+
+const TRADERS: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Bank];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    Queued,
+    QueuedFile,
+    Immediate,
+    ImmediateFile,
+}
+
+impl Route {
+    pub(super) const ALL: [Self; 4] = [Self::Queued, Self::QueuedFile, Self::Immediate, Self::ImmediateFile];
+}
+
+#[derive(Debug)]
+pub(super) struct Twins {
+    pub(super) world: Simulation,
+    pub(super) dice: Dice,
+    pub(super) venue: Venue,
+    pub(super) desks: [DeskHost; 2],
+    pub(super) wallet: DeskHost,
+    zone: &'static str,
+}
+
+pub(super) fn token(name: &'static str) -> Arc<dyn Caller> {
+    Arc::new(NamedCaller(name))
+}
+
+pub(super) fn amount(units: u64, symbol: &str) -> String {
+    format!("{units} {symbol}@{}", Trader::Bank.party())
+}
+
+fn name_of(payment: &KeptRequest) -> KeptName {
+    KeptName { reference: payment.reference.clone(), ..KeptName::default() }
+}
+
+impl Twins {
+    pub(super) fn new(world: &Simulation, venue: &Venue, zone: &'static str) -> Self {
+        let [first, second, wallet] =
+            ["twin-1", "twin-2", "twin-wallet"].map(|name| DeskHost::new(world, venue, name, &TRADERS));
+        Self { world: world.clone(), dice: world.branch(), venue: venue.clone(), desks: [first, second], wallet, zone }
+    }
+
+    pub(super) fn check(&self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+        self.world.count_checks(property, 1);
+        if !holds {
+            self.world.violation(property, what());
+        }
+    }
+
+    /// Repeats a request until the desk responds.
+    pub(super) async fn call<T, F>(&self, desk: usize, request: impl Fn(Arc<Engine>) -> F) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        loop {
+            if let Some(response) = self.desks[desk].ask(|engine| Box::pin(request(engine))).await {
+                return response;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Describes a new asset that no party holds. Returns a payment of 100 units from Alice to Bob, with the asset's
+    /// symbol as its reference.
+    pub(super) async fn new_payment(&self) -> KeptRequest {
+        let symbol = format!("C{:X}", self.dice.number() >> 32);
+        let description =
+            AssetDescription { asset: asset(&symbol), name: symbol.parse().expect("a symbol is a name"), decimals: 0 };
+        let describe = |engine: Arc<Engine>| {
+            let description = description.clone();
+            async move { engine.direct().describe(&description).await }
+        };
+        while self.call(0, describe).await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+        KeptRequest {
+            counterparty: Some("bob".to_owned()),
+            ..KeptRequest::new(KeptAction::Pay, "alice".to_owned(), symbol.clone(), amount(100, &symbol))
+        }
+    }
+
+    pub(super) async fn configure(&self, desk: usize, settings: &DaySettings) {
+        let change = |engine: Arc<Engine>| {
+            let settings = DaySettings { time_zone: Some(self.zone.to_owned()), ..settings.clone() };
+            async move { engine.day().change_settings(&settings, false).await }
+        };
+        while self.call(desk, change).await.is_err() {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Issues funds without any desk.
+    pub(super) async fn fund(&self, trader: Trader, symbol: &str, units: i128) {
+        let reference = format!("F-{}", self.dice.number());
+        self.issue_directly(Trader::Bank, &reference, (asset(symbol), trader, units)).await;
+    }
+
+    /// Issues an asset under the issuer's reference as a wallet would, bypassing the desks and their holds.
+    pub(super) async fn issue_directly(
+        &self,
+        issuer: Trader,
+        reference: &str,
+        (asset, to, units): (AssetType, Trader, i128),
+    ) {
+        while self.settlements_of(reference) == 0 {
+            let submit = async {
+                let client = self.wallet.client();
+                let mut transaction = client.begin().await.ok()?;
+                transaction
+                    .issue(asset, to.party(), Quantity::new(units))
+                    .reference(issuer.party(), reference.parse().ok()?);
+                Some(client.submit(&transaction.prepare().ok()?.sign(&issuer.key()).ok()?.finish().ok()?).await)
+            };
+            let group = seams::TaskGroup::new();
+            group.scope(Box::pin(submit)).await;
+            group.abort_all();
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Sends a payment to a desk by `route`. Returns the queued instruction, if the desk reports one.
+    pub(super) async fn send(&self, desk: usize, route: Route, payment: &KeptRequest) -> Option<KeptView> {
+        self.world.record(&TraceEvent::Note(&format!("desk {desk} gets {route:?} {payment:?}")));
+        if matches!(route, Route::QueuedFile | Route::ImmediateFile) {
+            return self.send_row(desk, route, payment, if payment.hold { "hold" } else { "new" }).await;
+        }
+        self.call(desk, |engine| {
+            let payment = payment.clone();
+            async move {
+                if route == Route::Queued {
+                    return engine.day().keep(&token(AUTHORS[0]), payment).await.ok();
+                }
+                let instruction = serde_json::from_value(json!(payment)).expect("a plain payment has the same fields");
+                drop(engine.settler().settle(token(AUTHORS[0]), 0, instruction).await);
+                None
+            }
+        })
+        .await
+    }
+
+    pub(super) async fn send_row(
+        &self,
+        desk: usize,
+        route: Route,
+        payment: &KeptRequest,
+        status: &str,
+    ) -> Option<KeptView> {
+        self.report_of_row(desk, route, payment, status).await?.instruction.map(|view| *view)
+    }
+
+    /// Sends a file with one payment or sale.
+    pub(super) async fn report_of_row(
+        &self,
+        desk: usize,
+        route: Route,
+        request: &KeptRequest,
+        status: &str,
+    ) -> Option<LineReport> {
+        let (KeptRequest { reference, deliver, .. }, date) =
+            (request, request.settlement_date.as_deref().unwrap_or_default());
+        let (headings, cells) = match &request.receive {
+            None => ("payer,payee", format!("alice,bob,{deliver}")),
+            Some(cash) => ("party,side,counterparty,quantity,security", format!("alice,sell,bob,{deliver},{cash}")),
+        };
+        let file = Bytes::from(format!(
+            "reference,{headings},amount,currency,status,settlement date\n{reference},{},{status},{date}\n",
+            cells.replace(' ', ",")
+        ));
+        let options =
+            FileOptions { keep: route == Route::QueuedFile, id: Some(self.dice.number()), ..FileOptions::default() };
+        let report = self
+            .call(desk, |engine| {
+                let (file, options) = (file.clone(), options.clone());
+                async move {
+                    let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(file)])).await.ok()?;
+                    engine.files().run(token(AUTHORS[0]), spooled, options).await.ok()?.reports.next().await?.ok()
+                }
+            })
+            .await?;
+        self.world.record(&TraceEvent::Note(&format!("desk {desk} reports: {}", report.detail())));
+        Some(report)
+    }
+
+    pub(super) async fn change(
+        &self,
+        desk: usize,
+        by: &'static str,
+        payment: &KeptRequest,
+        change: KeptChange,
+    ) -> Option<KeptView> {
+        let response = self
+            .call(desk, |engine| {
+                let (name, change) = (name_of(payment), change.clone());
+                async move { engine.day().change(&token(by), name, change).await }
+            })
+            .await;
+        self.world.record(&TraceEvent::Note(&format!(
+            "desk {desk}: {by} sends {change:?}: {:?}",
+            response.as_ref().map(|view| &view.reason)
+        )));
+        response.ok()
+    }
+
+    /// Reads an instruction as the approver.
+    pub(super) async fn look(&self, desk: usize, payment: &KeptRequest) -> Option<KeptView> {
+        self.call(desk, |engine| {
+            let name = name_of(payment);
+            async move {
+                engine.day().find_exceptions().await.ok()?;
+                let view = engine.day().get(&Sight::ALL, &name).await.ok();
+                engine.day().note_seen(&*token(CHECKER), view.as_slice());
+                view
+            }
+        })
+        .await
+    }
+
+    /// Crashes a desk, calls `while_down` on its machine, and starts the desk again.
+    pub(super) async fn restart(&self, desk: usize, meanwhile: impl FnOnce(&DeskHost)) {
+        self.desks[desk].crash();
+        meanwhile(&self.desks[desk]);
+        self.desks[desk].start().await;
+        self.call(desk, |_engine| async {}).await;
+    }
+
+    /// Counts the settlements in the ledger's current history whose references start with `prefix`.
+    pub(super) fn settlements_of(&self, prefix: &str) -> usize {
+        let eras = self.venue.eras();
+        let references = eras.last().into_iter().flat_map(|era| &era.books.settled_references);
+        references.filter(|reference| reference.as_str().starts_with(prefix)).count()
+    }
+}

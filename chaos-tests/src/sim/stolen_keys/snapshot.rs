@@ -1,0 +1,77 @@
+//! The attacker offers a forged snapshot, with a state that the log does not produce.
+
+use std::time::Duration;
+
+use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
+use ledger::parallel::Serial;
+use ledger::{LogTime, TransactionId};
+use node::replica::Replica;
+use seams::Clock as _;
+use tokio::time::{Instant, sleep};
+
+use super::{STOLEN_NODE, Thief};
+use crate::check::Property;
+use crate::sim::clock::NodeClock;
+use crate::sim::unknown_peer::{bundle_of, passed};
+
+/// The size in bytes of an entry that only fills the log. `FILLER_PAUSE` is the time between two such entries.
+const FILLER_BYTES: usize = 8 * 1024;
+const FILLER_PAUSE: Duration = Duration::from_millis(20);
+/// How long the victim is watched: longer than a snapshot takes to be sent and installed.
+const WATCHED: Duration = Duration::from_secs(3);
+const WATCH_PAUSE: Duration = Duration::from_millis(5);
+
+impl Thief {
+    /// As the leader, compacts the log so that a member that is down needs a snapshot, and then forges its own state.
+    pub(super) async fn send_forged_snapshot(&self, leader: Replica) -> Option<()> {
+        let victim = self.cluster.nodes().into_iter().rfind(|id| *id != STOLEN_NODE)?;
+        self.cluster.crash(victim);
+        let victim_end = leader.sequencer().status().last_log;
+        while leader.sequencer().status().purged <= victim_end {
+            self.order_filler(&leader).await?;
+            sleep(FILLER_PAUSE).await;
+        }
+        // The remaining steps must be quick, because the other nodes soon detect that this node's heads differ.
+        self.cluster.observations().ignore(STOLEN_NODE);
+        self.cluster.mark_diverged(STOLEN_NODE);
+        let forged = self.forge_state(&leader)?;
+        self.order_filler(&leader).await?;
+        leader.sequencer().trigger_snapshot().await.ok()?;
+        self.cluster.start(victim).await;
+        let (_, replica) = self.cluster.replica(victim)?;
+        self.world.tally("a leader offers a forged snapshot");
+        self.world.count_checks(Property::Authority, 1);
+        let deadline = Instant::now() + WATCHED;
+        while Instant::now() < deadline {
+            if matches!(replica.state().transaction(&forged), Ok(Some(_))) {
+                let what = format!("node {victim} has installed a forged snapshot, in which {forged} happened");
+                self.world.violation(Property::Authority, what);
+                return None;
+            }
+            sleep(WATCH_PAUSE).await;
+        }
+        Some(())
+    }
+
+    /// Inserts a forged transaction into the compromised node's state. A real attacker would write the rows directly.
+    /// Applying it with borrowed certificates, which never leave the node, has the same result.
+    fn forge_state(&self, leader: &Replica) -> Option<TransactionId> {
+        let (state, forged) = (leader.state(), self.forged(&self.market.issue()));
+        let head = state.head();
+        let (bundle, digest) = bundle_of(&forged, head.size)?;
+        let certifiers = self.cluster.certifiers(&state.configuration().validators);
+        let certificates = certifiers.iter().map(|key| passed(digest, head.epoch).certify(key)).collect();
+        let log_time = head.log_time.max(LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis()));
+        let entry = LogEntry { log_time, payload: LogPayload::Bundle(CertifiedBundle { bundle, certificates }) };
+        state.apply(&Serial, 0, Some(&entry.encode()), state.position()?).ok()?;
+        state.transaction(&forged.id()).ok()?.map(|_| forged.id())
+    }
+
+    /// Appends a log entry that has no effect.
+    async fn order_filler(&self, leader: &Replica) -> Option<()> {
+        let filler = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Attest(vec![0; FILLER_BYTES]) }.encode();
+        let leader = leader.clone();
+        let propose = async move { leader.sequencer().propose(filler.into(), Instant::now() + WATCHED).await };
+        self.cluster.replica(STOLEN_NODE)?.0.spawn(propose).await.ok()?.ok().map(drop)
+    }
+}

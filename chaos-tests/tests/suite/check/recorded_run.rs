@@ -1,0 +1,131 @@
+//! Correct histories from a ledger in memory, without any cluster, for tests to falsify.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use chaos_tests::check::OrderedBatch;
+use chaos_tests::history::{ClientCall, Journal, Level, ReadResult, ReportedOutcome};
+use chaos_tests::rng::Dice;
+use chaos_tests::workload::{TradeKind, WorkloadMarket};
+use client::testkit::LocalLedger;
+use client::{Consistency, Outcome, SignedTransaction, Watch};
+use futures::StreamExt;
+use ledger::entry::ConfigurationChange;
+use ledger::protocol::Protocol;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Party, Transaction};
+
+/// The log of a test run, and the history that its clients recorded.
+pub(crate) struct RecordedRun {
+    pub(crate) batches: Vec<OrderedBatch>,
+    pub(crate) journal: Journal,
+    pub(crate) registers: std::collections::BTreeSet<Party>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Scene {
+    Plain,
+    Contended,
+    Shared,
+}
+
+/// A time since the start of the run.
+fn at(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+fn reported(outcome: &Outcome) -> ReportedOutcome {
+    match outcome {
+        Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => {
+            ReportedOutcome::Sequenced(record.clone())
+        }
+        Outcome::Rejected { rejection, record: None } => ReportedOutcome::Refused(rejection.clone()),
+        Outcome::Refused { .. } => ReportedOutcome::NotTaken,
+        Outcome::Unknown { .. } => unreachable!("the in-memory ledger always responds"),
+    }
+}
+
+impl RecordedRun {
+    /// Plays this many rounds of submissions, one after another, each followed by a read.
+    pub(crate) async fn play(seed: u64, submissions: u64) -> Self {
+        Self::play_with(seed, submissions, Scene::Plain).await
+    }
+
+    /// Like [`Self::play`], but sometimes two writes compete for the same register.
+    pub(crate) async fn contended(seed: u64, submissions: u64) -> Self {
+        Self::play_with(seed, submissions, Scene::Contended).await
+    }
+
+    /// Like [`Self::play`], with one round per second and a second client whose transactions are omitted from the
+    /// batches.
+    pub(crate) async fn shared(seed: u64, submissions: u64) -> Self {
+        Self::play_with(seed, submissions, Scene::Shared).await
+    }
+
+    async fn play_with(seed: u64, submissions: u64, scene: Scene) -> Self {
+        let ledger = LocalLedger::new("scene");
+        let client = ledger.client();
+        let identity = client.cluster().await.unwrap().identity;
+        let market = WorkloadMarket::new(&Dice::new(seed), ledger.clock(), identity);
+        let mut journal = Journal::default();
+        let mut submitted = std::collections::BTreeMap::new();
+        let mut now = 0;
+        let mut next: Vec<Vec<Transaction>> = market.preparations().into_iter().map(|one| vec![one]).collect();
+        let other = WorkloadMarket::new(&Dice::new(!seed), ledger.clock(), identity);
+        for round in 0..submissions {
+            if scene == Scene::Shared {
+                ledger.clock().advance(Duration::from_secs(1));
+                assert!(
+                    client
+                        .submit(&SignedTransaction::decode(other.issue().encode().into()).unwrap())
+                        .await
+                        .is_committed()
+                );
+            }
+            for members in next {
+                let signed: Vec<SignedTransaction> =
+                    members.iter().map(|member| SignedTransaction::decode(member.encode().into()).unwrap()).collect();
+                let bytes: Vec<Bytes> = signed.iter().map(|member| member.bytes().clone()).collect();
+                let ids = signed.iter().map(SignedTransaction::id).collect();
+                let answers = vec![None; members.len()];
+                let ticket = journal.invoke(1, at(now), ClientCall::Submission { members: bytes, ids, answers });
+                let outcomes = client.submit_group(&signed).await;
+                let reported: Vec<Option<ReportedOutcome>> = outcomes.iter().map(reported).map(Some).collect();
+                assert!(journal.learn(ticket, at(now + 5), &reported).unwrap());
+                market.learn(&members, &reported);
+                submitted
+                    .extend(members.into_iter().map(|member| (member.id(), ReceivedTransaction::encode(member).0)));
+                let party = market.some_holder();
+                let call = ClientCall::Read { party, level: Level::Linearizable, found: None };
+                let ticket = journal.invoke(2, at(now + 6), call);
+                let held = client.holdings(&party, None, 1_000, Consistency::Linearizable).await.unwrap();
+                let outputs = held.outputs.iter().map(|output| output.id).collect();
+                journal.read(
+                    ticket,
+                    at(now + 8),
+                    ReadResult { head: held.head, outputs, complete: held.next.is_none() },
+                );
+                now += 10;
+            }
+            next = market.draw();
+            if scene == Scene::Contended && round % 10 == 9 {
+                // Create one more write than there are registers before any of them completes, so that two spend the
+                // same position.
+                (0..=market.registers().len()).for_each(|_| next.extend(market.draw_of(&[TradeKind::Register])));
+            }
+        }
+        let head = client.position(Consistency::Local).await.unwrap();
+        let watch = Watch { from_batch: 1, parties: Vec::new(), with_records: true };
+        let mut updates = client.updates(&watch).await.unwrap();
+        let mut batches: Vec<OrderedBatch> = Vec::new();
+        while batches.last().is_none_or(|batch| batch.head != head) {
+            let mut update = updates.next().await.unwrap().unwrap();
+            update.records.retain(|record| submitted.contains_key(&record.transaction));
+            let transactions = update.records.iter().map(|record| submitted[&record.transaction].clone()).collect();
+            // the ledger in memory begins in the newest version of the protocol
+            let change = batches.is_empty().then_some(ConfigurationChange::RaiseProtocol(Protocol::NEWEST));
+            batches.push(OrderedBatch { head: update.head, transactions, records: update.records, change });
+        }
+        Self { batches, journal, registers: market.registers() }
+    }
+}

@@ -1,0 +1,118 @@
+//! Clients behind a TCP load balancer, and event streams behind nginx.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::Duration;
+
+use client::{Client, Consistency, Submitter, SubmitterOptions, Watch};
+use futures::StreamExt;
+use seams::process::{ChildProcess, Signal};
+use test_cluster::addresses::free_addresses;
+use test_cluster::proxy::TcpProxy;
+
+use super::clients::{HANG_TIMEOUT, commit, commit_something, eventually, in_time, issue, key};
+use super::host_names::NamedCluster;
+use super::site::Site;
+
+/// Connects a client through the balancer. Pings are disabled, because a ping timeout would also close the connection
+/// to a frozen node.
+fn client_of(balancer: &TcpProxy) -> Client {
+    let builder = Client::builder().endpoint(balancer.address().to_string());
+    builder.deadline(HANG_TIMEOUT).ping_interval(Duration::from_secs(3_600)).connect().unwrap()
+}
+
+/// A call, a pipeline and a stream, each on its own connection, must all recover from the fault.
+async fn assert_clients_recover(balancer: &TcpProxy, inject_fault: impl FnOnce()) {
+    let [calling, piping, watching] = [(); 3].map(|()| client_of(balancer));
+    let submitter = Submitter::start(&piping, SubmitterOptions::default());
+    let transaction = async || issue(&calling, &key(1), key(2).party(), 1).await;
+    assert!(submitter.submit(transaction().await).await.is_committed());
+    let (first, second) = (transaction().await, transaction().await);
+    let mut updates = watching.updates(&Watch::default()).await.unwrap();
+    inject_fault();
+    let (from_batch, outcome) = tokio::join!(commit(&calling, &first), in_time(submitter.submit(second)));
+    assert!(outcome.is_committed(), "{outcome:?}");
+    while in_time(updates.next()).await.unwrap().is_ok() {}
+    let mut resumed = watching.updates(&Watch { from_batch, ..Watch::default() }).await.unwrap();
+    in_time(resumed.next()).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_a_balancer_leave_a_node_that_is_cut_off() {
+    let cluster = NamedCluster::new();
+    let links = [
+        cluster.behind_proxy(1, &["3"]).await,
+        cluster.behind_proxy(2, &["3"]).await,
+        cluster.behind_proxy(3, &["1", "2"]).await,
+    ];
+    let _nodes = cluster.start("export VIEW=$id");
+    let balancer = TcpProxy::to(cluster.addresses[2]).await;
+    assert_clients_recover(&balancer, || {
+        drop(links);
+        balancer.redirect(cluster.addresses[0]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_of_a_balancer_leave_a_frozen_node() {
+    let site = Site::new();
+    let (nodes, addresses) = site.cluster::<3>("");
+    let balancer = TcpProxy::to(addresses[2].parse().unwrap()).await;
+    assert_clients_recover(&balancer, || {
+        nodes[2].child.signal(Signal::STOP);
+        balancer.redirect(addresses[0].parse().unwrap());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_keeps_its_connection_while_no_node_is_ready() {
+    let site = Site::new();
+    let ([node, other], addresses) = site.cluster::<2>("");
+    let balancer = TcpProxy::to(addresses[0].parse().unwrap()).await;
+    let client = client_of(&balancer);
+    commit_something(&client).await;
+    drop(other);
+    node.until_not_ready("no_leader").await;
+    // Wait until the client has opened and closed two trial connections.
+    eventually(|| async {
+        client.head(Consistency::Local).await.unwrap();
+        (balancer.connections() >= 3 && balancer.open_connections() == [0]).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs nginx"]
+async fn event_streams_pass_through_nginx_with_default_settings() {
+    let site = Site::new();
+    let ([node], addresses) = site.cluster("");
+    let desk = site.spawn(&format!("desk --endpoints {}", addresses[0])).ready();
+    let ports = free_addresses(2);
+    let servers = [(ports[0], &node.http), (ports[1], &desk.http)]
+        .map(|(listen, target)| format!("server {{ listen {listen}; location / {{ proxy_pass http://{target}; }} }}"));
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};"));
+    let process = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}";
+    let config = format!("{process} http {{ access_log off; {} {} }}", paths.concat(), servers.concat());
+    fs::write(site.path("nginx.conf"), config).unwrap();
+    let mut nginx = Command::new("nginx");
+    nginx.args(["-c", "nginx.conf", "-p"]).arg(site.path(""));
+    let _nginx = ChildProcess::logged(&mut nginx, &site.path("nginx.log")).unwrap();
+
+    let mut streams = Vec::new();
+    for (server, path) in [(0, "/v1/updates"), (0, "/v1/attestations/watch"), (1, "/v1/events"), (1, "/")] {
+        let mut stream = eventually(|| async { TcpStream::connect(ports[server]).ok() }).await;
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
+        let token = if server == 1 { format!("Authorization: Bearer {}\r\n", site.token()) } else { String::new() };
+        write!(stream, "GET {path} HTTP/1.0\r\nAccept: text/event-stream\r\n{token}\r\n").unwrap();
+        streams.push((path, BufReader::new(stream).lines().map(Result::unwrap)));
+    }
+    // An idle stream sends keep-alive comments, which prevent the proxy's read timeout. They are too short to fill a buffer.
+    for (path, mut lines) in streams {
+        assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK", "{path}");
+        assert!(lines.any(|line| line.starts_with(':') || line.starts_with("data:")), "{path}");
+    }
+}

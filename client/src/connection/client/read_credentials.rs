@@ -1,0 +1,462 @@
+//! The read credentials that a client sends on a private ledger. The client creates and renews them automatically for
+//! its registered signers.
+//!
+//! On a ledger that is not private, no credentials are signed or sent.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use ledger::policy::{PolicyId, ReadCredential};
+use ledger::read_credential::{PassFault, VALIDITY_MS_MAX};
+use ledger::{LogTime, Party, Pass, UnsignedPass};
+use proto::convert::Consistency;
+use proto::privacy::PassRefusal;
+use proto::{Problem, ProblemKind};
+use seams::compiled_once;
+use tokio::time::Instant;
+
+use super::Client;
+use crate::connection::policy::has_retired_keys;
+use crate::connection::signer::Signer;
+
+/// The validity period of the credentials that the client creates, in milliseconds. They are renewed halfway through.
+const OWN_VALIDITY_MS: u64 = 10 * 60 * 1_000;
+/// How long multi-party reads omit the credential of a party that is blocked after a restore.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(10);
+
+type Messages<T> = BoxStream<'static, Result<T, Problem>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Passes {
+    /// Whether a node has reported that the ledger is private. A private ledger never becomes open again.
+    is_private: AtomicBool,
+    separates_counterparties: AtomicBool,
+    conceals_balances: AtomicBool,
+    /// Set after a node has refused a credential, which a policy change may have revoked.
+    doubts_policies: AtomicBool,
+    parties: Mutex<BTreeMap<Party, PassSource>>,
+}
+
+#[derive(Debug, Default)]
+struct PassSource {
+    signer: Option<Arc<dyn Signer>>,
+    pass: Option<ReadCredential>,
+    /// Whether a node may have refused the credential. The credential is retained until it is renewed, so that no
+    /// concurrent call omits the party.
+    is_refused: bool,
+    /// The policy under which none of the signer's keys was found to have read access.
+    retired_by: Option<PolicyId>,
+    /// When a node last reported that a restore hold blocks the party.
+    blocked_at: Option<Instant>,
+    /// Held during a renewal, so that one signature serves all calls.
+    renewing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl PassSource {
+    fn is_paused(&self) -> bool {
+        self.blocked_at.is_some_and(|at| at.elapsed() < BLOCKED_PAUSE)
+    }
+}
+
+/// Selects the parties whose read credentials a call sends.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Readers<'a> {
+    /// All parties that the client reads for.
+    All,
+    /// The listed parties, or all parties if the list is empty.
+    Named(&'a [Party]),
+    /// This party if the client can read for it; otherwise all parties, because they may be its counterparties.
+    OrCounterparties(&'a Party),
+}
+
+impl Passes {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, PassSource>> {
+        self.parties.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn signer_of(&self, party: &Party) -> Option<Arc<dyn Signer>> {
+        self.lock().get(party)?.signer.clone()
+    }
+
+    pub(super) fn note_private(&self) {
+        self.is_private.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that a restore hold blocks the party. Returns whether the client sends credentials for it.
+    pub(super) fn note_blocked(&self, party: &Party) -> bool {
+        self.is_private.load(Ordering::Relaxed)
+            && self.lock().get_mut(party).map(|source| source.blocked_at = Some(Instant::now())).is_some()
+    }
+
+    /// Records that a node refused a read for missing or invalid credentials. Returns whether another attempt may
+    /// succeed.
+    pub(super) fn note_refusal(&self, refusal: PassRefusal) -> bool {
+        self.note_private();
+        let mut parties = self.lock();
+        if refusal == PassRefusal::Invalid {
+            self.doubts_policies.store(true, Ordering::Relaxed);
+            parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.is_refused = true);
+        }
+        !parties.is_empty()
+    }
+}
+
+impl Client {
+    /// Registers a signer so that the client can read its party's data on a private ledger. Accounts and strategies do
+    /// this automatically.
+    pub fn read_for(&self, signer: Arc<dyn Signer>) {
+        let party = signer.party();
+        self.watch_policy(party);
+        let keys = signer.key_signers();
+        let is_retired = self
+            .known_policy(&party)
+            .is_some_and(|state| !keys.is_empty() && !keys.iter().any(|key| state.policy.may_read(&key.public_key())));
+        let mut parties = self.shared.passes.lock();
+        let source = parties.entry(party).or_default();
+        // opening an account with a retired key must not break the reads of the party's other accounts
+        if !is_retired || source.signer.is_none() {
+            (source.signer, source.retired_by) = (Some(signer), None);
+        }
+    }
+
+    /// Discards a party's signer and read credential.
+    #[doc(hidden)]
+    pub fn stop_reading_for(&self, party: &Party) {
+        self.shared.passes.lock().remove(party);
+        self.shared.policies.stop_watching(party);
+    }
+
+    /// Whether the party's credential was refused because the party is blocked after a restore, and
+    /// [`Self::recheck_block`] has not seen the block end.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_known_blocked(&self, party: &Party) -> bool {
+        self.shared.passes.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
+    }
+
+    /// Tries the credential of a blocked party again. Returns whether the block has just ended.
+    #[doc(hidden)]
+    #[compiled_once]
+    pub async fn recheck_block(&self, party: &Party) -> bool {
+        if !self.is_known_blocked(party) || self.holdings(party, None, 1, Consistency::Local).await.is_err() {
+            return false;
+        }
+        self.shared.passes.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
+    }
+
+    /// Adds an externally signed read credential, which lets the client read the party's data until it expires. If the
+    /// client already has a credential for the party, it retains the one that expires later.
+    ///
+    /// # Errors
+    /// If the party's signature is invalid. The credential's ledger and expiry are checked on each use: see
+    /// [`Self::can_read_for`].
+    pub fn add_pass(&self, pass: Pass) -> Result<(), PassFault> {
+        self.add_read_credential(pass.into())
+    }
+
+    /// As [`Self::add_pass`], for a party with or without a policy. A credential of a newer policy replaces one of an older policy.
+    ///
+    /// # Errors
+    /// If the signature is invalid. Only a node can tell whether the key may read for the party.
+    pub fn add_read_credential(&self, pass: ReadCredential) -> Result<(), PassFault> {
+        if !pass.claim().holds() {
+            return Err(PassFault::FalseSignature);
+        }
+        let rank = |pass: &ReadCredential| (policy_version(pass), pass.content.valid_until);
+        let now = self.now();
+        let mut parties = self.shared.passes.lock();
+        let known = &mut parties.entry(pass.content.party).or_default().pass;
+        if known.is_none_or(|known| rank(&known) < rank(&pass) || !self.is_usable(&known, now)) {
+            *known = Some(pass);
+        }
+        Ok(())
+    }
+
+    /// Returns an unsigned read credential. Once the party signs it, the bearer can read the party's data for
+    /// `validity`.
+    ///
+    /// # Errors
+    /// If `validity` is zero or longer than a day, no node responds, or the ledger's protocol is too old for read
+    /// credentials.
+    #[compiled_once]
+    pub async fn prepare_pass(&self, party: Party, validity: Duration) -> Result<UnsignedPass, Problem> {
+        let validity_ms = u64::try_from(validity.as_millis()).ok().filter(|ms| (1..=VALIDITY_MS_MAX).contains(ms));
+        let validity_ms =
+            validity_ms.ok_or_else(|| Problem::bad_request("valid_for", "must be above zero and at most 24h"))?;
+        let cluster = self.cluster().await?.identity.cluster;
+        let too_old = || {
+            Problem::new(
+                ProblemKind::Unsupported,
+                "this ledger is not private, and is too old to support read credentials",
+            )
+        };
+        let incarnation = self.ledger_in_use().and_then(|ledger| ledger.incarnation()).ok_or_else(too_old)?;
+        Ok(UnsignedPass::new(cluster, incarnation, party, self.now().plus_millis(validity_ms)))
+    }
+
+    /// Returns a clone of the client that sends only these parties' read credentials. Its reads are refused if it has
+    /// no valid credential, so it never mistakes a hidden transaction of these parties for a missing one.
+    #[must_use]
+    pub fn reading_as(&self, parties: impl IntoIterator<Item = Party>) -> Self {
+        Self { readers: Some(parties.into_iter().collect()), ..self.clone() }
+    }
+
+    /// Returns whether the ledger is private. Queries a node unless the ledger is already known to be private.
+    ///
+    /// # Errors
+    /// If no node responds before the client's deadline.
+    #[compiled_once]
+    pub async fn is_private(&self) -> Result<bool, Problem> {
+        if !self.is_known_private() {
+            match self.governance(Consistency::Linearizable).await {
+                Ok(status) if status.settings.is_private => self.shared.passes.note_private(),
+                Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(self.is_known_private())
+    }
+
+    /// Whether a node has reported that the ledger is private. A client that is submitting transactions detects this
+    /// within ten seconds.
+    #[must_use]
+    pub fn is_known_private(&self) -> bool {
+        self.shared.passes.is_private.load(Ordering::Relaxed)
+    }
+
+    /// Whether the client can read the party's data: it has the party's signer or a valid read credential, or the
+    /// ledger is not known to be private. False for ten seconds after a node reports that the party is blocked after a
+    /// restore.
+    #[must_use]
+    pub fn can_read_for(&self, party: &Party) -> bool {
+        let is_retired = self.is_retired(party);
+        let is_ready = |source: &PassSource| {
+            (source.signer.is_some() && !is_retired)
+                || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
+        };
+        !self.is_known_private()
+            || self.shared.passes.lock().get(party).is_some_and(|it| !it.is_paused() && is_ready(it))
+    }
+
+    /// Makes this client's strategies combine settlements in one transaction only if they involve the same parties, as
+    /// on a private ledger. The proof of a settlement then reveals no settlement of a third party.
+    pub fn separate_counterparties(&self) {
+        self.shared.passes.separates_counterparties.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether strategies use separate transactions for different counterparties, either on request or because a node
+    /// has reported that the ledger is private.
+    #[must_use]
+    pub fn separates_counterparties(&self) -> bool {
+        (self.is_known_private() || self.shared.passes.separates_counterparties.load(Ordering::Relaxed))
+            && !flaws::is_planted(flaws::Flaw::CounterpartiesMixed)
+    }
+
+    /// Makes this client's `shards` strategies pay from positions of exactly the paid amount, whenever they
+    /// [separate counterparties](Self::separates_counterparties). A counterparty then learns nothing about the payer's balance.
+    /// Each payment waits for one more transaction, which splits off its position.
+    pub fn conceal_balances(&self) {
+        self.shared.passes.conceals_balances.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn conceals_balances(&self) -> bool {
+        self.shared.passes.conceals_balances.load(Ordering::Relaxed)
+            && self.separates_counterparties()
+            && !flaws::is_planted(flaws::Flaw::BalanceShown)
+    }
+
+    fn is_usable(&self, pass: &ReadCredential, at: LogTime) -> bool {
+        self.is_valid(pass, at) && !self.is_revoked(pass)
+    }
+
+    fn is_revoked(&self, pass: &ReadCredential) -> bool {
+        let state = self.known_policy(&pass.content.party);
+        state.is_some_and(|state| policy_version(pass) <= state.id.version && !pass.is_current(Some(&state)))
+    }
+
+    fn is_valid(&self, pass: &ReadCredential, at: LogTime) -> bool {
+        // until a node has responded, the ledger's identity is unknown and only the expiry can be checked
+        let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
+        pass.content.valid_until > at
+            && ledger.is_none_or(|ledger| ledger == (pass.content.cluster, pass.content.incarnation))
+    }
+
+    /// Returns the canonically encoded read credentials for a call. Parties without a credential are omitted, and the
+    /// node reports which are missing.
+    pub(super) async fn passes(&self, readers: Readers<'_>) -> Result<Vec<Bytes>, Problem> {
+        if !self.is_known_private() {
+            return Ok(Vec::new());
+        }
+        let mut parties: Vec<Party> = match (readers, &self.readers) {
+            (Readers::Named(named @ [_, ..]), _) => named.to_vec(),
+            (_, Some(chosen)) => chosen.to_vec(),
+            (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
+            (_, None) => self.shared.passes.lock().keys().copied().collect(),
+        };
+        if self.shared.passes.doubts_policies.load(Ordering::Relaxed) {
+            // The refusal does not say whose credential is revoked. If this read fails, the node refuses the call again.
+            let all: Vec<Party> = self.shared.passes.lock().keys().copied().collect();
+            let _read = self.policies(&all, Consistency::Local).await;
+            self.shared.passes.doubts_policies.store(false, Ordering::Relaxed);
+        }
+        // one party's retired keys must not fail the reads of the others
+        let needs_all = parties.len() == 1 || matches!(readers, Readers::Named([_, ..]));
+        if !needs_all {
+            let known = self.shared.passes.lock();
+            let is_open = |party: &Party| known.get(party).is_some_and(|source| !source.is_paused());
+            // if all parties are blocked, send their credentials anyway, so that the node's refusal gives the reason
+            if parties.iter().any(is_open) {
+                parties.retain(is_open);
+            }
+        }
+        for signer in self.due(&parties) {
+            if needs_all || !self.is_retired(&signer.party()) {
+                match self.renew(signer).await {
+                    Err(problem) if !needs_all && has_retired_keys(&problem) => {}
+                    renewed => renewed?,
+                }
+            }
+        }
+        let (known, now) = (self.shared.passes.lock(), self.now());
+        let shown = |source: &PassSource| {
+            // if the policy has changed since the renewal, the node's refusal triggers another renewal
+            let is_renewable = source.signer.is_some() && source.retired_by.is_none();
+            source.pass.filter(|pass| self.is_valid(pass, now) && (needs_all || is_renewable || !self.is_revoked(pass)))
+        };
+        let passes = parties.iter().filter_map(|party| shown(known.get(party)?));
+        Ok(passes.map(|pass| pass.encode().into()).collect())
+    }
+
+    fn is_retired(&self, party: &Party) -> bool {
+        let retired_by = self.shared.passes.lock().get(party).and_then(|source| source.retired_by);
+        self.known_policy(party).is_some_and(|state| Some(state.id) == retired_by)
+    }
+
+    /// Returns the signers of the parties whose read credentials need renewal.
+    fn due(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
+        let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(OWN_VALIDITY_MS / 2));
+        let sources = parties.iter().filter_map(|party| known.get(party));
+        let due =
+            sources.filter(|source| source.is_refused || source.pass.is_none_or(|pass| !self.is_usable(&pass, soon)));
+        due.filter_map(|source| source.signer.clone()).collect()
+    }
+
+    /// Renews a party's read credential. While the current credential is valid, a slow or failing signer does not
+    /// affect reads.
+    #[compiled_once]
+    async fn renew(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
+        let party = signer.party();
+        let (renewing, is_valid) = {
+            let mut known = self.shared.passes.lock();
+            let source = known.entry(party).or_default();
+            (
+                Arc::clone(&source.renewing),
+                !source.is_refused && source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())),
+            )
+        };
+        let guard = if is_valid { renewing.try_lock_owned().ok() } else { Some(renewing.lock_owned().await) };
+        if guard.is_none() || self.due(&[party]).is_empty() {
+            return Ok(());
+        }
+        let (client, unsigned) =
+            (self.clone(), self.prepare_pass(party, Duration::from_millis(OWN_VALIDITY_MS)).await?);
+        let mut signing = Box::pin(async move {
+            let _guard = guard;
+            let signed = client.sign_pass_with(&*signer, unsigned).await;
+            let mut known = client.shared.passes.lock();
+            let source = known.entry(party).or_default();
+            let is_retired = signed.as_ref().is_err_and(has_retired_keys);
+            source.retired_by = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
+            match signed {
+                Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
+                signed => (source.pass, source.is_refused) = (Some(signed?), false),
+            }
+            Ok(())
+        });
+        // a local key signs at once
+        if let Some(signed) = signing.as_mut().now_or_never() {
+            return if is_valid { Ok(()) } else { signed };
+        }
+        // sign in a separate task, so that the signature is not lost if this read attempt times out
+        let task = seams::tasks::spawn(signing);
+        if is_valid {
+            return Ok(());
+        }
+        task.await.map_err(|fault| Problem::new(ProblemKind::Unauthenticated, format!("the signer failed: {fault}")))?
+    }
+
+    /// Wraps a stream so that, when a node ends it because of its read credentials, `open` reopens it at the batch that
+    /// the node specifies.
+    pub(super) fn renewing<T: Send + 'static>(
+        &self,
+        messages: Messages<T>,
+        open: impl Fn(Self, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync + 'static,
+    ) -> Messages<T> {
+        let next = |state: Option<(Self, Messages<T>, Arc<ReopenStream<T>>)>| async move {
+            let (client, mut messages, open) = state?;
+            loop {
+                let message = messages.next().await?;
+                let Some(PassRefusal::StreamEnded(batch)) = message.as_ref().err().and_then(PassRefusal::of) else {
+                    return Some((message, Some((client, messages, open))));
+                };
+                match open(client.clone(), batch).await {
+                    Ok(continued) => messages = continued,
+                    Err(problem) => return Some((Err(problem), None)),
+                }
+            }
+        };
+        let open: Arc<ReopenStream<T>> = Arc::new(open);
+        stream::unfold(Some((self.clone(), messages, open)), next).fuse().boxed()
+    }
+}
+
+/// Returns the version of the policy under which a credential was signed, or 0 for the founding key.
+fn policy_version(credential: &ReadCredential) -> u64 {
+    credential.policy_key.map_or(0, |(policy, _)| policy.version)
+}
+
+type ReopenStream<T> = dyn Fn(Client, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync;
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use ledger::policy::Policy;
+
+    use super::*;
+    use crate::testkit::LocalLedger;
+    use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, sign_policy_change};
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_rotation_credentials_are_renewed_or_left_out() {
+        let ledger = LocalLedger::new("private");
+        ledger.set_incarnation([1; 16]);
+        let (client, elsewhere) = (ledger.client(), ledger.client());
+        let [following, retired, new] = [1, 2, 3].map(|seed| Arc::new(Key::from_seed([seed; 32])));
+        client.shared.passes.note_private();
+        client.read_for(Arc::new(PolicySigner::new(&client, following.party(), vec![following.clone(), new.clone()])));
+        client.read_for(retired.clone());
+        let versions = async || -> Vec<u64> {
+            let passes = client.passes(Readers::All).await.unwrap();
+            passes.iter().map(|bytes| policy_version(&ReadCredential::decode(bytes).unwrap())).collect()
+        };
+        assert_eq!(versions().await, [0, 0]);
+        for old in [&following, &retired] {
+            let status = elsewhere.policy(&old.party(), Consistency::Local).await.unwrap();
+            let mut change = status.set(Policy::single(new.public_key())).unwrap();
+            sign_policy_change(&mut change, &**old).await.unwrap();
+            sign_policy_change(&mut change, &*new).await.unwrap();
+            assert!(matches!(elsewhere.change_policy(&change).await, ChangeOutcome::Applied(_)));
+        }
+        client.shared.passes.note_refusal(PassRefusal::Invalid);
+        assert_eq!(versions().await, [1]);
+        assert!(has_retired_keys(&client.all_holdings(&retired.party()).await.unwrap_err()));
+        assert!(client.can_read_for(&following.party()) && !client.can_read_for(&retired.party()));
+    }
+}

@@ -1,0 +1,102 @@
+//! Linearizable reads for reconciliation: balances, log positions and bulk reference lookups.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use ledger::reference_retention::ReferenceStatus;
+use ledger::{AssetType, LogTime, Party, SettlementReference};
+use proto::convert::{self, Balances, Consistency, LogPosition, REFERENCES_MAX};
+use proto::wire::find_position_request::After;
+use proto::{Problem, ProblemKind, wire};
+use seams::compiled_once;
+
+use super::read_credentials::Readers;
+use super::{Client, invalid_answer};
+use crate::connection::api::LedgerApi;
+use crate::connection::holdings::snapshot;
+use crate::transaction::outputs::sum_outputs;
+
+/// The maximum number of pages of references that one lookup requests concurrently.
+const PAGES_MAX: usize = 16;
+
+impl Client {
+    /// An owner's balances of one asset or of all. Allocations that have expired by `now` count as free.
+    #[compiled_once]
+    pub(crate) async fn balances(
+        &self,
+        owner: Party,
+        asset: Option<AssetType>,
+        now: LogTime,
+    ) -> Result<Balances, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let passes = self.passes(Readers::Named(&[owner])).await?;
+            let (owner, asset) = (Bytes::copy_from_slice(owner.as_bytes()), asset.as_ref().map(convert::asset_to_wire));
+            let response =
+                node.get_balances(wire::GetBalancesRequest { owner, asset, now_ms: now.unix_millis(), passes }).await?;
+            Balances::try_from(&response).map_err(|fault| invalid_answer(&fault))
+        };
+        match self.call_observing(attempt, |balances| &balances.head).await {
+            Err(problem) if matches!(problem.kind, ProblemKind::Unsupported | ProblemKind::MessageTooLarge) => {
+                let (outputs, head) = snapshot(self, &owner).await?;
+                Ok(Balances { head, assets: sum_outputs(&outputs, asset, now) })
+            }
+            summed => summed,
+        }
+    }
+
+    /// Finds the log position that `after` specifies, or by default the position before the oldest retained batch.
+    #[compiled_once]
+    pub(crate) async fn find_position(&self, after: Option<After>) -> Result<LogPosition, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let response = node.find_position(wire::FindPositionRequest { after }).await?;
+            LogPosition::try_from(&response).map_err(|fault| invalid_answer(&fault))
+        };
+        self.call_observing(attempt, |position| &position.newest).await.map_err(needs_upgrade)
+    }
+
+    /// Returns the status of each reference, in input order. There is no limit on the number of references.
+    #[compiled_once]
+    pub(crate) async fn reference_statuses(
+        &self,
+        references: &[(Party, SettlementReference)],
+    ) -> Result<Vec<ReferenceStatus>, Problem> {
+        let pages: Vec<_> = references.chunks(REFERENCES_MAX).map(|page| self.reference_page(page).boxed()).collect();
+        stream::iter(pages).buffered(PAGES_MAX).try_concat().await
+    }
+
+    async fn reference_page(&self, page: &[(Party, SettlementReference)]) -> Result<Vec<ReferenceStatus>, Problem> {
+        let attempt = |node: Arc<dyn LedgerApi>| async move {
+            let (passes, references) =
+                (self.passes(Readers::All).await?, page.iter().map(convert::reference_to_wire).collect());
+            let response = node.get_references(wire::GetReferencesRequest { references, passes }).await?;
+            let statuses: Result<Vec<_>, _> = response.statuses.iter().map(ReferenceStatus::try_from).collect();
+            let statuses = statuses.map_err(|fault| invalid_answer(&fault))?;
+            let is_requested = statuses.len() == page.len()
+                && statuses.iter().zip(page).all(|(status, (party, reference))| {
+                    status.found.iter().all(|(event, _)| event.has_reference(party, reference))
+                });
+            is_requested
+                .then_some(statuses)
+                .ok_or_else(|| Problem::new(ProblemKind::DoubtfulAnswer, "the response is about other references"))
+        };
+        if page.len() > 1 {
+            match self.call_observing(attempt, |statuses| &statuses[statuses.len() - 1].head).await {
+                Err(problem) if problem.kind == ProblemKind::Unsupported => {}
+                statuses => return statuses,
+            }
+        }
+        try_join_all(page.iter().map(|(party, it)| self.reference_status(party, it, Consistency::Linearizable))).await
+    }
+}
+
+pub(super) fn needs_upgrade(problem: Problem) -> Problem {
+    if problem.kind != ProblemKind::Unsupported {
+        return problem;
+    }
+    Problem::new(
+        problem.kind,
+        "this call needs nodes of release 0.5.0 or later: upgrade the cluster before its applications",
+    )
+}

@@ -1,0 +1,115 @@
+//! Selects and claims the funds that are reserved for swaps. Reservations have a separate queue for each asset, so that
+//! they neither break up the batches of other requests nor count towards their in-flight limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::FutureExt;
+use ledger::AssetType;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::super::attempt::Draft;
+use super::super::request::Item;
+use super::super::reservation::{Loan, LoanClaim, LoanRequest, Needs};
+use super::super::selection::{Bounds, Demand, NotSelected, Selection, exact};
+use super::{Engine, Purpose, QueueId};
+
+/// A reservation covers no further assets once it has this many split outputs, so that the reservations of all parties
+/// fit in one transaction.
+const PIECES_MAX: usize = 128;
+
+impl Engine {
+    /// Reserves funds for the first request in a reservation queue.
+    pub(super) fn lend(&mut self, id: QueueId) -> Result<(), NotSelected> {
+        let first = self.queues.get(&id).and_then(|queue| queue.waiting.front());
+        let Some((request, parties)) = first.and_then(Item::loan) else { return Ok(()) };
+        let (Selection { claim, grants, pieces, .. }, covered) = self.select_loan(id, request, parties)?;
+        let is_offer = request.claim != LoanClaim::Any;
+        let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
+        queue.last_progress_at = Some(Instant::now());
+        let Some(first) = queue.waiting.pop_front() else { return Ok(()) };
+        self.funds.lock().claim(&claim);
+        if is_offer {
+            self.begin_offer(&claim);
+        }
+        let mut draft = Draft { is_offer, claim: claim.clone(), grants: grants.clone(), ..Draft::default() };
+        let (end, ended) = oneshot::channel();
+        first.lend(Loan { funds: Draft { claim, grants, pieces, ..Draft::default() }, covered, end });
+        let open = async move {
+            let (result, taken_in) =
+                ended.await.map_or((Loan::UNUSED, None), |(result, taken_in)| (result, Some(taken_in)));
+            draft.taken_in = taken_in;
+            (Purpose::Loan, draft, result, Duration::ZERO)
+        };
+        self.in_flight.push(open.boxed());
+        Ok(())
+    }
+
+    /// Selects funds for the first swap, and for as many other swaps as the free funds cover. Returns the selection and
+    /// the indices of the covered swaps.
+    fn select_loan(
+        &self,
+        id: QueueId,
+        LoanRequest { swaps, claim, .. }: &LoanRequest,
+        parties: usize,
+    ) -> Result<(Selection, Vec<usize>), NotSelected> {
+        let inputs_max = self.limits.inputs_max / parties.max(1);
+        let funds = self.funds.lock();
+        let (mut loan, mut covered, mut used) = (Selection::default(), Vec::new(), BTreeSet::new());
+        for places in by_asset(swaps) {
+            let is_first = covered.is_empty();
+            let demands: Vec<Demand<'_>> =
+                places.iter().filter_map(|place| swaps.get(*place)).map(|needs| Demand { needs }).collect();
+            if demands.iter().all(|demand| demand.needs.is_empty()) {
+                covered.extend(places);
+                continue;
+            }
+            let bounds = Bounds { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
+            let selected = if self.pays_exactly(id) {
+                match exact(&funds, &demands, bounds) {
+                    Err(split @ NotSelected::Split { asset, amount, .. })
+                        if *claim == LoanClaim::Shard && demands[0].needs.len() == 1 =>
+                    {
+                        self.shard_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))
+                    }
+                    selected => selected,
+                }
+            } else {
+                self.selector.select_for_loan(&funds, &demands, bounds, self.sender.client.entropy())
+            };
+            let selection = match selected {
+                Ok(selection) => selection,
+                Err(reason) if is_first => return Err(reason),
+                Err(_later) => continue,
+            };
+            let assets: BTreeSet<AssetType> =
+                selection.claim.iter().chain(&selection.grants).map(|output| output.contract.asset()).collect();
+            let is_reserved = |asset| self.reservations.get(asset).is_some_and(|holder| *holder != id);
+            let fits = selection.claim.len() <= bounds.inputs_max
+                && loan.pieces.len() + selection.pieces.len() <= PIECES_MAX
+                && loan.grants.len() + selection.grants.len() <= self.limits.references_max / parties.max(1);
+            if is_first || fits && used.is_disjoint(&assets) && !assets.iter().any(is_reserved) {
+                used.extend(assets);
+                covered.extend(places.into_iter().take(selection.items));
+                loan.claim.extend(selection.claim);
+                loan.grants.extend(selection.grants);
+                loan.pieces.extend(selection.pieces);
+            }
+        }
+        covered.sort_unstable();
+        Ok((loan, covered))
+    }
+}
+
+/// Groups the indices of the swaps by their first asset and by whether they need other assets. The first swap's group
+/// comes first.
+fn by_asset(swaps: &[Needs]) -> Vec<Vec<usize>> {
+    let mut groups = BTreeMap::<_, Vec<usize>>::new();
+    for (place, needs) in swaps.iter().enumerate() {
+        groups.entry((needs.first().map(|(asset, _)| asset), needs.len() > 1)).or_default().push(place);
+    }
+    let mut groups: Vec<Vec<usize>> = groups.into_values().collect();
+    groups.sort_unstable();
+    groups
+}

@@ -1,0 +1,661 @@
+//! Executes one chunk serially against the outputs that it touches, and compares every claim with the result.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use ledger::digest::UnspentDigest;
+use ledger::rejection::Rejection;
+use ledger::{
+    AtomicGroupId, Command, Contract, Intent, Limits, Movements, Origin, OutputId, RecordedOutcome, TermsId,
+    TransactionId, Unlock,
+};
+
+use crate::commands::{self, Held};
+use crate::counts::to_u16;
+use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedIndex};
+use crate::notes;
+use crate::rules;
+use crate::state::{History, HoldingBefore, HoldingChanges, ReplayState, held};
+use crate::verdict::{Counterexample, Finding, Invariant};
+
+/// Whether the transaction is a command.
+pub(super) fn is_command(entry: &Entry) -> bool {
+    matches!(entry.received.transaction().body.intent, Intent::Command(_))
+}
+
+/// Whether the transaction consumes, references, chooses or creates the output.
+pub(super) fn names(entry: &Entry, output: &Touched) -> bool {
+    if output.origin.transaction == entry.id() {
+        return true;
+    }
+    match &entry.received.transaction().body.intent {
+        Intent::Movements(movements) => {
+            movements.inputs.iter().any(|input| input.origin == output.origin)
+                || movements.references.iter().any(|reference| reference.origin == output.origin)
+        }
+        Intent::Command(_) => match &entry.outcome {
+            RecordedOutcome::Committed { chosen } => chosen.contains(&output.id),
+            RecordedOutcome::Rejected(_) => false,
+        },
+    }
+}
+
+/// Indexes into the list of touched outputs, for those that a transaction consumes, references and creates. Empty for a
+/// command that is not claimed to have committed.
+#[derive(Debug, Clone, Default)]
+struct TouchedSlots {
+    all: Vec<usize>,
+    inputs: usize,
+    /// The number of inputs and references.
+    named: usize,
+}
+
+impl TouchedSlots {
+    fn inputs(&self) -> &[usize] {
+        self.all.get(..self.inputs).unwrap_or_default()
+    }
+
+    fn references(&self) -> &[usize] {
+        self.all.get(self.inputs..self.named).unwrap_or_default()
+    }
+
+    fn named(&self) -> &[usize] {
+        self.all.get(..self.named).unwrap_or_default()
+    }
+
+    fn outputs(&self) -> &[usize] {
+        self.all.get(self.named..).unwrap_or_default()
+    }
+}
+
+/// The tentative outcome of one member of an atomic group.
+enum MemberProgress {
+    Committed { chosen: Vec<OutputId> },
+    Rejected(Rejection),
+}
+
+/// The changes needed to roll back the tentative effects of an atomic group.
+#[derive(Default)]
+struct Undo {
+    fates: Vec<(usize, Fate)>,
+    holdings: Vec<HoldingBefore>,
+    settled: Vec<TermsId>,
+}
+
+/// Executes a chunk's transactions serially, and tracks the current state of each touched output.
+pub(super) struct Pass<'a> {
+    chunk: &'a Chunk,
+    state: &'a ReplayState,
+    index: TouchedIndex<'a>,
+    by_id: BTreeMap<OutputId, usize>,
+    fates: Vec<Fate>,
+    has_commands: bool,
+    changes: HoldingChanges,
+    /// Terms that have settled in the chunk so far, with the transactions that settled them.
+    settled: BTreeMap<TermsId, TransactionId>,
+    /// Buffers of the last transaction, to be reused.
+    spare: (Vec<usize>, Undo),
+}
+
+impl<'a> Pass<'a> {
+    pub(super) fn over(chunk: &'a Chunk, state: &'a ReplayState) -> Result<Self, Finding> {
+        let index = TouchedIndex::of(&chunk.touched).map_err(|position| {
+            let counterexample = Counterexample::new(Invariant::Completeness, "an output is listed twice");
+            Finding::from(match chunk.touched.get(position) {
+                Some(output) => counterexample.about(output.id),
+                None => counterexample,
+            })
+        })?;
+        let has_commands = chunk.entries.iter().any(is_command);
+        let ids = chunk.touched.iter().enumerate().map(|(position, output)| (output.id, position));
+        Ok(Self {
+            chunk,
+            state,
+            index,
+            by_id: if has_commands { ids.collect() } else { BTreeMap::new() },
+            fates: chunk.touched.iter().map(|output| output.before).collect(),
+            has_commands,
+            changes: HoldingChanges::default(),
+            settled: BTreeMap::new(),
+            spare: (Vec::new(), Undo::default()),
+        })
+    }
+
+    /// Executes the chunk. Returns the resulting UTXO set digest and the terms that settled.
+    pub(super) fn run(mut self) -> Result<(UnspentDigest, BTreeMap<TermsId, TransactionId>), Finding> {
+        for unit in self.chunk.units() {
+            self.unit(unit)?;
+        }
+        Ok((self.check_final_state()?, self.settled))
+    }
+
+    fn entry(&self, place: usize) -> &'a Entry {
+        self.chunk.entries.get(place).expect("units are ranges of the entries")
+    }
+
+    fn unit(&mut self, unit: Range<usize>) -> Result<(), Finding> {
+        self.check_decidable(&unit)?;
+        let barred_by = self.barred_by(&unit)?;
+        if unit.len() == 1 && barred_by.is_none() {
+            return self.single(self.entry(unit.start));
+        }
+        let slots: Vec<TouchedSlots> =
+            unit.clone().map(|place| self.slots(self.entry(place), Vec::new())).collect::<Result<_, _>>()?;
+        let mut mismatch = Vec::with_capacity(slots.len());
+        let mut members: Vec<MemberProgress> = Vec::with_capacity(slots.len());
+        let mut undo = Undo::default();
+        for (place, slots) in unit.clone().zip(&slots) {
+            let entry = self.entry(place);
+            mismatch.push(self.first_mismatch(entry, slots));
+            let failed = matches!(members.last(), Some(MemberProgress::Rejected(_)));
+            if failed || barred_by.is_some() {
+                continue;
+            }
+            match self.judge(entry, slots, &mut undo) {
+                Ok(chosen) => members.push(MemberProgress::Committed { chosen }),
+                Err(reason) => {
+                    self.restore(std::mem::take(&mut undo));
+                    members.push(MemberProgress::Rejected(reason));
+                }
+            }
+        }
+        let outcomes = outcomes(members, slots.len(), barred_by);
+        for (place, outcome) in unit.clone().zip(&outcomes) {
+            self.check_outcome(self.entry(place), outcome)?;
+        }
+        for (place, (slots, mismatch)) in unit.zip(slots.iter().zip(mismatch)) {
+            self.check_observations(self.entry(place), slots, mismatch)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a transaction that executes on its own. A rejected transaction has no effects, so no rollback is needed.
+    fn single(&mut self, entry: &Entry) -> Result<(), Finding> {
+        let (list, mut undo) = std::mem::take(&mut self.spare);
+        let slots = self.slots(entry, list)?;
+        let mismatch = self.first_mismatch(entry, &slots);
+        let outcome = match self.judge(entry, &slots, &mut undo) {
+            Ok(chosen) => RecordedOutcome::Committed { chosen },
+            Err(reason) => RecordedOutcome::Rejected(reason),
+        };
+        self.check_outcome(entry, &outcome)?;
+        self.check_observations(entry, &slots, mismatch)?;
+        undo.fates.clear();
+        undo.holdings.clear();
+        undo.settled.clear();
+        self.spare = (slots.all, undo);
+        Ok(())
+    }
+
+    /// Reports a failed atomic group with commands as inconclusive if the replay has only a claimed state, because the
+    /// chunk does not list the outputs that the commands would have consumed.
+    fn check_decidable(&self, unit: &Range<usize>) -> Result<(), Finding> {
+        let undone = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
+        let mut members = unit.clone().map(|place| self.entry(place));
+        if self.state.history() == History::Claimed && unit.len() > 1 && members.any(undone) {
+            let message = "a group with commands failed: what they found needs the state before".to_owned();
+            return Err(Finding::Inconclusive(message));
+        }
+        Ok(())
+    }
+
+    /// Checks that the entries in `unit` form a complete atomic group, or the remainder of a group whose other members
+    /// were sequenced earlier. In the second case, returns the group index of the first member that was sequenced
+    /// earlier.
+    fn barred_by(&self, unit: &Range<usize>) -> Result<Option<u16>, Finding> {
+        let first = self.entry(unit.start);
+        let Some(group) = first.received.transaction().body.atomic else { return Ok(None) };
+        let here: Vec<TransactionId> = unit.clone().map(|place| self.entry(place).id()).collect();
+        let wrong =
+            |message: String| {
+                let counterexample = Counterexample::new(Invariant::Group, message);
+                let named = unit.clone().map(|place| self.entry(place));
+                Finding::from(named.fold(counterexample, |counterexample, entry| {
+                    counterexample.naming(entry.id(), Some(entry.sequence))
+                }))
+            };
+        if AtomicGroupId::of(&here) == group {
+            return if here.len() <= Limits::V1.group_members_max {
+                Ok(None)
+            } else {
+                Err(wrong(format!("a group of {} members", here.len())))
+            };
+        }
+        let Some(all) = self.chunk.barred.iter().find(|all| AtomicGroupId::of(all) == group) else {
+            return Err(wrong(format!("only {} members of group {group} are here", here.len())));
+        };
+        let missing: Vec<&TransactionId> = all.iter().filter(|member| !here.contains(member)).collect();
+        let rest = all.iter().filter(|member| here.contains(member));
+        if !rest.eq(&here) {
+            return Err(wrong(format!("the members of group {group} are not in its order")));
+        }
+        for member in missing {
+            let earlier = self.chunk.entries.get(..unit.start).unwrap_or_default();
+            let sequenced =
+                self.state.sequence_of(member).is_some() || earlier.iter().any(|entry| entry.id() == *member);
+            match self.state.history() {
+                History::Whole if !sequenced => {
+                    return Err(wrong(format!("member {member} of group {group} is missing and has no place")));
+                }
+                History::SinceSnapshot if !sequenced => {
+                    let message = format!("whether {member} had a place before the snapshot is not known");
+                    return Err(Finding::Inconclusive(message));
+                }
+                History::Whole | History::SinceSnapshot | History::Claimed => {}
+            }
+        }
+        Ok(all.iter().position(|member| !here.contains(member)).map(to_u16))
+    }
+
+    fn slots(&self, entry: &Entry, mut all: Vec<usize>) -> Result<TouchedSlots, Finding> {
+        let missing = |origin: &Origin| {
+            let message = format!("output {} of {} is named and not listed", origin.index, origin.transaction);
+            let counterexample = Counterexample::new(Invariant::Completeness, message);
+            Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
+        };
+        let find =
+            |origin: &Origin, contract: &Contract| self.index.find(origin, contract).ok_or_else(|| missing(origin));
+        match &entry.received.transaction().body.intent {
+            Intent::Movements(movements) => {
+                let Movements { inputs, references, outputs, .. } = movements;
+                let named = inputs.len().saturating_add(references.len());
+                all.clear();
+                all.reserve(named.saturating_add(outputs.len()));
+                for input in inputs {
+                    all.push(find(&input.origin, &input.contract)?);
+                }
+                for reference in references {
+                    all.push(find(&reference.origin, &reference.contract)?);
+                }
+                for (origin, contract) in commands::originated(entry.id(), outputs) {
+                    all.push(find(&origin, contract)?);
+                }
+                Ok(TouchedSlots { all, inputs: inputs.len(), named })
+            }
+            Intent::Command(command) => self.slots_of_command(entry, command, find),
+        }
+    }
+
+    fn slots_of_command(
+        &self,
+        entry: &Entry,
+        command: &Command,
+        find: impl Fn(&Origin, &Contract) -> Result<usize, Finding>,
+    ) -> Result<TouchedSlots, Finding> {
+        let RecordedOutcome::Committed { chosen } = &entry.outcome else { return Ok(TouchedSlots::default()) };
+        let wrong = |message: &str| {
+            let counterexample = Counterexample::new(Invariant::Completeness, message);
+            Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
+        };
+        let listed = |id: &OutputId| self.by_id.get(id).copied();
+        let inputs: Vec<usize> = chosen
+            .iter()
+            .map(|id| listed(id).ok_or_else(|| wrong("a chosen output is not listed").clone()))
+            .collect::<Result<_, _>>()?;
+        let positions = inputs.iter().filter_map(|slot| self.chunk.touched.get(*slot)).filter_map(held);
+        let positions: Vec<_> = positions.map(|held| held.position).collect();
+        let created = commands::creates(command, &positions);
+        let created = created.ok_or_else(|| {
+            let message = "what the command is said to have consumed does not cover it";
+            let counterexample = Counterexample::new(Invariant::Conservation, message);
+            Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
+        })?;
+        let outputs = commands::originated(entry.id(), &created).map(|(origin, contract)| find(&origin, contract));
+        let (consumed, mut all) = (inputs.len(), inputs);
+        for output in outputs {
+            all.push(output?);
+        }
+        Ok(TouchedSlots { all, inputs: consumed, named: consumed })
+    }
+
+    fn fate(&self, slot: usize) -> Fate {
+        *self.fates.get(slot).expect("slots are indexes into the touched outputs")
+    }
+
+    /// The first claimed observation of the transaction that differs from the current state.
+    fn first_mismatch(&self, entry: &Entry, slots: &TouchedSlots) -> Option<(usize, Fate)> {
+        let claims = slots.named().iter().zip(&entry.observations).enumerate();
+        let differs = |(position, (slot, claim)): (usize, (&usize, &Option<Fate>))| {
+            let seen = self.fate(*slot);
+            claim.is_some_and(|claim| claim != seen).then_some((position, seen))
+        };
+        claims.into_iter().find_map(differs)
+    }
+
+    /// Executes one transaction. Either all of its effects are applied, or none.
+    fn judge(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut Undo) -> Result<Vec<OutputId>, Rejection> {
+        if !(entry.received.transaction().body.notes.is_empty() || self.state.may_have_notes()) {
+            return Err(Rejection::Malformed {});
+        }
+        self.judge_times(entry)?;
+        match &entry.received.transaction().body.intent {
+            Intent::Movements(movements) => {
+                self.judge_expiries(movements)?;
+                self.judge_inputs(slots)?;
+                self.judge_terms(entry, undo)?;
+                self.apply(entry, slots, undo);
+                Ok(Vec::new())
+            }
+            Intent::Command(command) => self.judge_command(entry, command, slots, undo),
+        }
+    }
+
+    fn judge_times(&self, entry: &Entry) -> Result<(), Rejection> {
+        let (log_time, body) = (self.chunk.log_time, &entry.received.transaction().body);
+        if body.valid_until <= log_time {
+            return Err(Rejection::Expired { log_time });
+        }
+        match body.seen_head {
+            Some(seen) if entry.observed_root != Some(seen.log_root) => Err(Rejection::HeadUnknown { size: seen.size }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Checks the expiry times of consumed allocations. A refund that is too early takes precedence over a settlement
+    /// that is too late.
+    fn judge_expiries(&self, movements: &Movements) -> Result<(), Rejection> {
+        let log_time = self.chunk.log_time;
+        let mut too_late = None;
+        for (position, input) in movements.inputs.iter().enumerate() {
+            let Contract::Allocation(locked) = &input.contract else { continue };
+            let (input, expires_at) = (to_u16(position), locked.expires_at);
+            match movements.inputs.get(position).map(|input| input.unlock) {
+                Some(Unlock::Expire) if expires_at > log_time => {
+                    return Err(Rejection::NotYetExpired { input, expires_at });
+                }
+                Some(Unlock::Settle) if expires_at <= log_time && too_late.is_none() => {
+                    too_late = Some(Rejection::AllocationExpired { input, expires_at });
+                }
+                Some(_) | None => {}
+            }
+        }
+        too_late.map_or(Ok(()), Err)
+    }
+
+    fn judge_inputs(&self, slots: &TouchedSlots) -> Result<(), Rejection> {
+        for (position, slot) in slots.inputs().iter().enumerate() {
+            let (input, output) = (to_u16(position), self.id(*slot));
+            match self.fate(*slot) {
+                Fate::Live { .. } => {}
+                Fate::Absent => return Err(Rejection::InputUnknown { input, output }),
+                Fate::Spent { by: winner } => return Err(Rejection::InputSpent { input, output, winner }),
+            }
+        }
+        for (position, slot) in slots.references().iter().enumerate() {
+            let (reference, output) = (to_u16(position), self.id(*slot));
+            match self.fate(*slot) {
+                Fate::Live { .. } => {}
+                Fate::Absent => return Err(Rejection::ReferenceUnknown { reference, output }),
+                Fate::Spent { by: winner } => return Err(Rejection::ReferenceSpent { reference, output, winner }),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the claimed rejection if it says that the terms had already settled or a note was already committed, and
+    /// the replay has only a claimed state. Such a claim cannot be checked, so it is assumed.
+    fn settled_as_claimed(&self, entry: &Entry) -> Option<Rejection> {
+        let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
+        let body = &entry.received.transaction().body;
+        let is_its_own = if let Rejection::TermsSettled { terms, .. } = reason {
+            rules::open_terms(&body.intent).contains_key(terms)
+        } else {
+            matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
+        };
+        (self.state.history() == History::Claimed && is_its_own).then(|| reason.clone())
+    }
+
+    /// Checks that terms settle and notes are committed only once, and records those of this transaction.
+    fn judge_terms(&mut self, entry: &Entry, undo: &mut Undo) -> Result<(), Rejection> {
+        if let Some(reason) = self.settled_as_claimed(entry) {
+            return Err(reason);
+        }
+        if !self.state.terms_settle_once() {
+            return Ok(());
+        }
+        let open = rules::open_terms(&entry.received.transaction().body.intent);
+        let winner = |key: &TermsId| self.settled.get(key).copied().or_else(|| self.state.settled_by(key));
+        for terms in open.keys() {
+            if let Some(winner) = winner(terms) {
+                return Err(Rejection::TermsSettled { terms: *terms, winner });
+            }
+        }
+        let notes = notes::by_id(&entry.received.transaction().body);
+        for (id, note) in &notes {
+            if let Some(winner) = winner(&id.index_key()) {
+                return Err(Rejection::NoteRepeated { note: *note, winner });
+            }
+        }
+        let settled = open.into_iter().filter_map(|(terms, settles)| settles.then_some(terms));
+        for terms in settled.chain(notes.keys().map(ledger::NoteId::index_key)) {
+            self.settled.insert(terms, entry.id());
+            undo.settled.push(terms);
+        }
+        Ok(())
+    }
+
+    fn judge_command(
+        &mut self,
+        entry: &Entry,
+        command: &Command,
+        slots: &TouchedSlots,
+        undo: &mut Undo,
+    ) -> Result<Vec<OutputId>, Rejection> {
+        if let (History::Claimed, RecordedOutcome::Rejected(reason)) = (self.state.history(), &entry.outcome)
+            && matches!(reason, Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. })
+        {
+            // The chunk lists only the outputs that it touches, so the claim of insufficient funds is assumed to be
+            // true.
+            return Err(reason.clone());
+        }
+        if let Some(reason) = self.settled_as_claimed(entry) {
+            return Err(reason);
+        }
+        let base = self.state.collected_holdings();
+        let chosen = commands::choose(command, &Limits::V1, |owner, after| self.changes.next(base, owner, after))?;
+        self.judge_terms(entry, undo)?;
+        let ids: Vec<OutputId> = chosen.iter().map(|held| held.id).collect();
+        let claimed = matches!(&entry.outcome, RecordedOutcome::Committed { chosen } if *chosen == ids);
+        if claimed {
+            self.apply(entry, slots, undo);
+        } else {
+            self.apply_unlisted(entry, command, &chosen, undo);
+        }
+        Ok(ids)
+    }
+
+    /// Applies the effects of a command that the evidence does not list. If a later member makes the atomic group fail,
+    /// the members in between can still observe these effects.
+    fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[Held], undo: &mut Undo) {
+        for held in chosen {
+            match self.by_id.get(&held.id).copied() {
+                Some(slot) => self.set(slot, Fate::Spent { by: entry.id() }, undo),
+                None => undo.holdings.push(self.changes.set(*held, false)),
+            }
+        }
+        let consumed: Vec<_> = chosen.iter().map(|held| held.position).collect();
+        let created = commands::creates(command, &consumed).unwrap_or_default();
+        for (origin, contract) in commands::originated(entry.id(), &created) {
+            match self.index.find(&origin, contract) {
+                Some(slot) => self.set(slot, Fate::Live { created_at: entry.sequence }, undo),
+                None => {
+                    let created = crate::state::held_in(origin.output_id(contract), origin, contract);
+                    undo.holdings.extend(created.map(|held| self.changes.set(held, true)));
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut Undo) {
+        for slot in slots.inputs() {
+            self.set(*slot, Fate::Spent { by: entry.id() }, undo);
+        }
+        for slot in slots.outputs() {
+            self.set(*slot, Fate::Live { created_at: entry.sequence }, undo);
+        }
+    }
+
+    fn set(&mut self, slot: usize, fate: Fate, undo: &mut Undo) {
+        let Some(place) = self.fates.get_mut(slot) else { return };
+        undo.fates.push((slot, std::mem::replace(place, fate)));
+        if let Some(held) = self.chunk.touched.get(slot).filter(|_| self.has_commands).and_then(held) {
+            undo.holdings.push(self.changes.set(held, fate.is_live()));
+        }
+    }
+
+    fn restore(&mut self, undo: Undo) {
+        for (slot, fate) in undo.fates.into_iter().rev() {
+            if let Some(place) = self.fates.get_mut(slot) {
+                *place = fate;
+            }
+        }
+        undo.holdings.into_iter().rev().for_each(|before| self.changes.undo(before));
+        undo.settled.iter().for_each(|terms| {
+            self.settled.remove(terms);
+        });
+    }
+
+    fn id(&self, slot: usize) -> OutputId {
+        self.chunk.touched.get(slot).expect("slots are indexes into the touched outputs").id
+    }
+
+    fn check_outcome(&self, entry: &Entry, outcome: &RecordedOutcome) -> Result<(), Finding> {
+        if entry.outcome == *outcome {
+            return Ok(());
+        }
+        let invariant = match (&entry.outcome, outcome) {
+            (RecordedOutcome::Rejected(claimed), RecordedOutcome::Rejected(is))
+                if in_group(claimed) != in_group(is) || was_barred(claimed) != was_barred(is) =>
+            {
+                Invariant::Group
+            }
+            _ => Invariant::Outcome,
+        };
+        let message =
+            format!("claimed {}; executed one after another it is {}", describe(&entry.outcome), describe(outcome));
+        let mut counterexample = Counterexample::new(invariant, message).naming(entry.id(), Some(entry.sequence));
+        for (winner, input, output) in [outcome, &entry.outcome].into_iter().flat_map(concerned) {
+            if let Some(winner) = winner {
+                counterexample = counterexample.naming(winner, self.place_of(&winner));
+            }
+            counterexample.input = counterexample.input.or(input);
+            counterexample.output = counterexample.output.or(output);
+        }
+        // also name the transaction that created the output, or would have created it
+        let creator = counterexample.output.and_then(|id| self.chunk.touched.iter().find(|output| output.id == id));
+        if let Some(creator) = creator.map(|output| output.origin.transaction) {
+            counterexample = counterexample.naming(creator, self.place_of(&creator));
+        }
+        let concerned = self.chunk.touched.iter().find(|output| Some(output.id) == counterexample.output);
+        Err(match concerned {
+            Some(output) => super::with_involved_transactions(counterexample, self.chunk, output).into(),
+            None => counterexample.into(),
+        })
+    }
+
+    fn place_of(&self, transaction: &TransactionId) -> Option<ledger::Sequence> {
+        let here = self.chunk.entries.iter().find(|entry| entry.id() == *transaction);
+        here.map(|entry| entry.sequence).or_else(|| self.state.sequence_of(transaction))
+    }
+
+    fn check_observations(
+        &self,
+        entry: &Entry,
+        slots: &TouchedSlots,
+        mismatch: Option<(usize, Fate)>,
+    ) -> Result<(), Finding> {
+        let wrong = |message: String| {
+            Counterexample::new(Invariant::Observation, message).naming(entry.id(), Some(entry.sequence))
+        };
+        let (reported, named) = (entry.observations.len(), slots.named());
+        if reported != named.len() {
+            return Err(wrong(format!("{reported} observations of {} named outputs", named.len())).into());
+        }
+        let Some((position, seen)) = mismatch else { return Ok(()) };
+        let claimed = entry.observations.get(position).copied().flatten();
+        let message = format!("said to have seen {claimed:?} where {seen:?} was");
+        let counterexample = wrong(message).at_input(to_u16(position));
+        Err(match named.get(position) {
+            Some(slot) => counterexample.about(self.id(*slot)).into(),
+            None => counterexample.into(),
+        })
+    }
+
+    fn check_final_state(&self) -> Result<UnspentDigest, Finding> {
+        let mut unspent = self.chunk.before.unspent;
+        for (output, fate) in self.chunk.touched.iter().zip(&self.fates) {
+            if output.after != *fate {
+                let message = format!("after the chunk the output is claimed {:?}, and is {fate:?}", output.after);
+                let counterexample = Counterexample::new(Invariant::PostState, message).about(output.id);
+                return Err(super::with_involved_transactions(counterexample, self.chunk, output).into());
+            }
+            match (output.before.is_live(), fate.is_live()) {
+                (true, false) => unspent.remove(&output.id),
+                (false, true) => unspent.insert(&output.id),
+                (true, true) | (false, false) => {}
+            }
+        }
+        Ok(unspent)
+    }
+}
+
+/// Returns the outcomes of an atomic group's members, which are either all committed or all rejected.
+fn outcomes(members: Vec<MemberProgress>, count: usize, barred_by: Option<u16>) -> Vec<RecordedOutcome> {
+    if let Some(member) = barred_by {
+        return vec![RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member }); count];
+    }
+    let culprit = members.len().saturating_sub(1);
+    match members.last() {
+        Some(MemberProgress::Rejected(reason)) => {
+            let others = Rejection::GroupMemberRejected { member: to_u16(culprit), code: reason.code() };
+            let outcome = |place: usize| if place == culprit { reason.clone() } else { others.clone() };
+            (0..count).map(|place| RecordedOutcome::Rejected(outcome(place))).collect()
+        }
+        Some(MemberProgress::Committed { .. }) | None => members
+            .into_iter()
+            .filter_map(|member| match member {
+                MemberProgress::Committed { chosen } => Some(RecordedOutcome::Committed { chosen }),
+                MemberProgress::Rejected(_) => None,
+            })
+            .collect(),
+    }
+}
+
+const fn in_group(reason: &Rejection) -> bool {
+    matches!(reason, Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. })
+}
+
+const fn was_barred(reason: &Rejection) -> bool {
+    matches!(reason, Rejection::GroupMemberSequenced { .. })
+}
+
+fn describe(outcome: &RecordedOutcome) -> String {
+    match outcome {
+        RecordedOutcome::Committed { chosen } if chosen.is_empty() => "committed".to_owned(),
+        RecordedOutcome::Committed { chosen } => format!("committed with {} chosen positions", chosen.len()),
+        RecordedOutcome::Rejected(reason) => format!("rejected ({reason})"),
+    }
+}
+
+/// Returns the conflicting transaction, the input index and the output that a rejection refers to.
+fn concerned(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option<u16>, Option<OutputId>)> {
+    match outcome {
+        RecordedOutcome::Rejected(Rejection::InputSpent { input, output, winner }) => {
+            Some((Some(*winner), Some(*input), Some(*output)))
+        }
+        RecordedOutcome::Rejected(Rejection::InputUnknown { input, output }) => {
+            Some((None, Some(*input), Some(*output)))
+        }
+        RecordedOutcome::Rejected(Rejection::ReferenceSpent { output, winner, .. }) => {
+            Some((Some(*winner), None, Some(*output)))
+        }
+        RecordedOutcome::Rejected(Rejection::ReferenceUnknown { output, .. }) => Some((None, None, Some(*output))),
+        RecordedOutcome::Rejected(
+            Rejection::NotYetExpired { input, .. } | Rejection::AllocationExpired { input, .. },
+        ) => Some((None, Some(*input), None)),
+        RecordedOutcome::Rejected(Rejection::TermsSettled { winner, .. } | Rejection::NoteRepeated { winner, .. }) => {
+            Some((Some(*winner), None, None))
+        }
+        RecordedOutcome::Rejected(_) | RecordedOutcome::Committed { .. } => None,
+    }
+}

@@ -1,0 +1,236 @@
+//! The rows that are retained from a pruned batch until the reference retention period ends ([`ledger::reference_retention`]).
+//!
+//! | Key in `Transactions` | Value |
+//! |---|---|
+//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`FORMAT`], [`Winner`] |
+//! | [`EVENT_PREFIX`], log position, number | an event that has a reference or returns funds |
+//! | [`HEAD_PREFIX`], the last log position in a batch with such a row | the head after that batch |
+//!
+//! Flushes write these rows for batches that have left the retained history. The rows therefore cost nothing while a
+//! batch is retained or when a transaction is applied, and the references in the history need no migration when
+//! protocol 7 is activated.
+//!
+//! Invariant: a batch within the reference retention period expires on disk only once its retained references are
+//! durable. Replicas reach that point at different times, which changes no query result.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::history::Mark;
+use ledger::identifier::{append_canonical_bytes, canonical_bytes};
+use ledger::protocol::Protocol;
+use ledger::reference_retention::ReferenceMemory;
+use ledger::{
+    Allocation, EventKind, Head, Leg, Limits, Origin, Party, Sequence, SettlementEvent, SettlementReference, TermsId,
+    TransactionId,
+};
+use storage::{KvChanges, KvStore, Table};
+
+use super::query::StoreReader;
+use super::{BatchRecord, LedgerState, StateFault, codec};
+
+/// Key in `Meta` of the [`FirstWhole`].
+pub(super) const FIRST_WHOLE: &[u8] = b"first-whole-batch";
+/// The key prefixes of retained event rows and head rows. They are long enough that no hash begins with them.
+const EVENT: &[u8; 16] = b"seriatim event..";
+const HEAD: &[u8; 16] = b"seriatim head...";
+/// The byte that marks a row as a retained reference. Other rows have the first byte of an outcome, 0 or 1, at the same
+/// offset.
+const FORMAT: u8 = Protocol::REFERENCES.number();
+
+/// The transaction that has settled terms or committed a note.
+#[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(super) struct Winner {
+    pub(super) transaction: TransactionId,
+    /// The number of the event in which the terms settled. `None` for a note.
+    pub(super) settled_event: Option<u16>,
+}
+
+impl Winner {
+    /// Decodes a row of the `Transactions` table. Returns `None` if the row is not a retained reference.
+    pub(super) fn read(row: &[u8]) -> Result<Option<Self>, StateFault> {
+        let winner = winner_bytes(row).map(Self::try_from_slice);
+        winner.transpose().map_err(|_reason| StateFault::Row("transactions (remnant)"))
+    }
+}
+
+fn winner_bytes(row: &[u8]) -> Option<&[u8]> {
+    row.get(codec::PLACES_BYTES..)?.strip_prefix(&[FORMAT])
+}
+
+/// The stored form of a retained event, which omits the transaction id and the log position.
+#[derive(BorshSerialize, BorshDeserialize)]
+struct EventRow {
+    number: u16,
+    kind: EventKind,
+    terms: Option<TermsId>,
+    legs: Vec<Leg>,
+    nonce: u64,
+    allocations: Vec<(Origin, Allocation)>,
+    references: Vec<(Party, SettlementReference)>,
+}
+
+/// The first batch that must stay on disk, and its first log position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(super) struct FirstWhole {
+    pub(super) batch: u64,
+    pub(super) sequence: Sequence,
+}
+
+impl From<Mark> for FirstWhole {
+    fn from(mark: Mark) -> Self {
+        Self { batch: mark.batch, sequence: mark.sequence }
+    }
+}
+
+/// The reference and event rows that one flush extracts from pruned batches.
+#[derive(Debug)]
+pub(super) struct Remnants {
+    /// The rows to write, as (log position, key, value).
+    rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
+    /// The first batch that `rows` covers. The range ends before `next`.
+    first: FirstWhole,
+    next: FirstWhole,
+}
+
+impl Remnants {
+    /// Extracts the retained references of the next batches that have left the history. With a large backlog, one flush
+    /// processes only twice as many bytes of batches as it writes, plus a fixed allowance, so that pruning catches up
+    /// gradually.
+    pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
+        let (remembered, kept, written_bytes) = {
+            let memory = state.read();
+            let core = memory.next_flushed();
+            (core.remembered_from(), core.history.beginning(), memory.current.bytes())
+        };
+        let mut remnants = Self::after(state.kv.get(Table::Meta, FIRST_WHOLE)?.as_deref(), remembered)?;
+        let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
+        while remnants.next.batch < kept.batch && bytes <= bytes_max {
+            let batch = state.query(|view| view.unpruned_batch(remnants.next.batch))?;
+            let batch = batch.ok_or(StateFault::Row("batches (missing)"))?;
+            let references = state.read().core.references.clone();
+            let claimed_at = |key: &TermsId| Ok(state.query(|view| view.claim(key))?.map(|claim| claim.sequence));
+            remnants.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
+            bytes += batch.bundle.len();
+        }
+        Ok(remnants)
+    }
+
+    /// Creates an empty set of rows that resumes at the batch in `stored`, the store's [`FIRST_RETAINED_BATCH_KEY`]
+    /// row.
+    pub(super) fn after(stored: Option<&[u8]>, remembered: Mark) -> Result<Self, StateFault> {
+        let stored = stored.map(FirstWhole::try_from_slice).transpose();
+        let stored = stored.map_err(|_reason| StateFault::Row("meta/first-whole-batch"))?;
+        let first = stored.unwrap_or(remembered.into()).max(remembered.into());
+        Ok(Self { rows: Vec::new(), first, next: first })
+    }
+
+    /// Discards the collected rows, so that a later flush extracts them again.
+    pub(super) fn postponed(self) -> Self {
+        Self { rows: Vec::new(), next: self.first, ..self }
+    }
+
+    /// Adds the rows of the next batch. `claimed_at` returns the log position at which the given terms are recorded as
+    /// settled.
+    pub(super) fn add(
+        &mut self,
+        batch: &BatchRecord,
+        references: Option<&ReferenceMemory>,
+        claimed_at: &dyn Fn(&TermsId) -> Result<Option<Sequence>, StateFault>,
+        limits: &Limits,
+    ) -> Result<(), StateFault> {
+        let (head, rows_before) = (&batch.head, self.rows.len());
+        // terms that settled before protocol 4 have no row, and must not get one
+        let is_recent = references.is_some_and(|it| head.batch > it.made_after_batch());
+        let transactions = batch.records.iter().zip(batch.transactions(limits)?);
+        for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
+            let (sequence, events) = (record.sequence, record.events(&received));
+            let notes = received.transaction().body.notes.iter().map(|note| (note.id().index_key(), None));
+            let settled = events.iter().filter(|event| event.kind == EventKind::Settled);
+            for (key, settled_event) in notes.chain(settled.filter_map(|it| Some((it.terms?, Some(it.number))))) {
+                if settled_event.is_some() && !is_recent && claimed_at(&key)? != Some(sequence) {
+                    continue;
+                }
+                let mut row = [codec::places(sequence, head.batch).as_slice(), &[FORMAT]].concat();
+                append_canonical_bytes(&mut row, &Winner { transaction: record.transaction, settled_event });
+                self.rows.push((sequence, key.as_bytes().to_vec(), row));
+            }
+            for event in events.into_iter().filter(|event| !event.references.is_empty() || is_refund(event)) {
+                let SettlementEvent { number, kind, terms, legs, nonce, allocations, references, .. } = event;
+                let row = EventRow { number, kind, terms, legs, nonce, allocations, references };
+                let key = [key(EVENT, sequence).as_slice(), &number.to_be_bytes()].concat();
+                self.rows.push((sequence, key, canonical_bytes(&row)));
+            }
+        }
+        if let Some((last, ..)) = self.rows.get(rows_before..).and_then(<[_]>::last) {
+            self.rows.push((*last, key(HEAD, *last), canonical_bytes(head)));
+        }
+        self.next = FirstWhole { batch: head.batch + 1, sequence: head.size };
+        Ok(())
+    }
+
+    /// Adds the rows at or after `references_start` to `changes`. They must be written after the overlay's rows, which
+    /// they replace.
+    pub(super) fn emit(&self, remembered: Mark, changes: &mut dyn KvChanges) {
+        // skip references that were pruned since the rows were collected, because they may have been reused
+        for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= remembered.sequence) {
+            changes.put(Table::Transactions, key, row);
+        }
+        if self.next > remembered.into() {
+            changes.put(Table::Meta, FIRST_WHOLE, &canonical_bytes(&self.next));
+        }
+    }
+
+    /// The first batch that has to stay once the rows are durable.
+    pub(super) fn first_whole(&self, remembered: Mark) -> FirstWhole {
+        self.next.max(remembered.into())
+    }
+
+    /// Returns the row keys that are 32-byte ids of notes or terms.
+    pub(super) fn ids(&self) -> impl Iterator<Item = &[u8; 32]> {
+        self.rows.iter().filter_map(|(_, key, _)| key.as_slice().try_into().ok())
+    }
+
+    /// Size of the rows and their keys, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.iter().map(|(_, key, row)| key.len() + row.len()).sum()
+    }
+}
+
+fn key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
+    [prefix.as_slice(), &sequence.get().to_be_bytes()].concat()
+}
+
+/// Returns the log position of a row that was retained from a pruned batch, or `None` for any other row.
+pub(super) fn place_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
+    match key.strip_prefix(EVENT).or_else(|| key.strip_prefix(HEAD)) {
+        Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
+        None => winner_bytes(value).and(codec::read_transaction(value)).map(|(place, _)| place),
+    }
+}
+
+/// Whether the event returns locked funds.
+pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
+    matches!(event.kind, EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired)
+}
+
+/// Returns whether any event of the transaction at `sequence` was retained from its pruned batch.
+pub(super) fn has_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
+    Ok(!store.scan(Table::Transactions, &key(EVENT, sequence), &[], 1)?.is_empty())
+}
+
+/// Returns the retained events of a pruned transaction, and the head after its batch.
+pub(super) fn events(
+    kv: &dyn KvStore,
+    transaction: TransactionId,
+    sequence: Sequence,
+) -> Result<(Vec<SettlementEvent>, Head), StateFault> {
+    let event = |row: &[u8]| {
+        let EventRow { number, kind, terms, legs, nonce, allocations, references } =
+            EventRow::try_from_slice(row).map_err(|_reason| StateFault::Row("transactions (event)"))?;
+        Ok(SettlementEvent { transaction, sequence, number, kind, terms, legs, nonce, allocations, references })
+    };
+    let rows = kv.scan(Table::Transactions, &key(EVENT, sequence), &[], usize::MAX)?;
+    let events = rows.iter().map(|(_, row)| event(row)).collect::<Result<_, StateFault>>()?;
+    let heads = kv.scan(Table::Transactions, HEAD, &key(HEAD, sequence), 1)?;
+    let head = heads.first().and_then(|(_, row)| Head::try_from_slice(row).ok());
+    Ok((events, head.ok_or(StateFault::Row("transactions (head)"))?))
+}

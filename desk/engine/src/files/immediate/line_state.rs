@@ -1,0 +1,325 @@
+//! The references that a file line uses on the ledger, and the state of the line's settlement.
+//!
+//! | Reference | Used for |
+//! |---|---|
+//! | `T-1` | the proposal or acceptance of a trade, or its swap (by both parties) |
+//! | `T-1 (part 2)` | a further instruction of the same party for this trade |
+//! | `I-1`, with one of the above | an instruction's first action, so that it runs once whichever trade it names |
+//! | `I-1` alone | a free-of-payment delivery, which has room for one reference. Only the journal has its trade |
+//! | `I-1 (TxId)` | replacing `I-1`, if `I-1` is also a trade reference |
+//! | `T-1 (matched)` | an acceptance, if the party's own proposal has consumed `T-1` |
+//! | `T-1 (released 1)` | the terms of `T-1`, proposed again after a hold. The ledger settles terms only once |
+
+use std::sync::Arc;
+
+use client::look_alike;
+use ledger::{EventKind, NoteId, Party, SettlementReference};
+use proto::Problem;
+
+use crate::base::error::EngineError;
+use crate::history::journal::Journal;
+use crate::history::lookup::Lookup;
+use crate::model::instruction::FurtherReferences;
+use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
+
+/// The maximum number of instructions of one party for one trade. Each instruction costs the others a lookup.
+pub(in crate::files) const PARTS_MAX: u32 = 100;
+const RELEASES_MISSED_MAX: usize = 100;
+
+/// The party and references that identify a file line.
+#[derive(Debug, Clone)]
+pub(in crate::files) struct LineName {
+    pub(in crate::files) party: Party,
+    pub(in crate::files) trade: SettlementReference,
+    /// The message's own reference (`TxId`), or `None` for a table row.
+    pub(in crate::files) instruction: Option<SettlementReference>,
+    /// Whether the message names its trade with a `CmonId`. If not, `trade` is the message's own reference.
+    pub(in crate::files) has_common_id: bool,
+}
+
+/// A settlement, and the reference by which its party knows it.
+#[derive(Debug, Clone)]
+pub(in crate::files) struct Standing {
+    pub(in crate::files) reference: SettlementReference,
+    pub(in crate::files) record: SettlementRecord,
+}
+
+impl LineName {
+    pub(in crate::files) const fn of_row(party: Party, trade: SettlementReference) -> Self {
+        Self { party, trade, instruction: None, has_common_id: false }
+    }
+
+    /// Returns the reference by which a cancellation identifies the line: the instruction's if there is one, otherwise
+    /// the trade's.
+    pub(in crate::files) fn own(&self) -> &SettlementReference {
+        self.instruction.as_ref().unwrap_or(&self.trade)
+    }
+
+    pub(in crate::files) fn id(&self) -> NoteId {
+        NoteId::of_reference(&self.party, self.own())
+    }
+
+    /// Returns the note ids of the line's own reference and of its trade reference.
+    pub(in crate::files) fn ids(&self) -> [NoteId; 2] {
+        [self.id(), NoteId::of_reference(&self.party, &self.trade)]
+    }
+
+    /// Whether `reference` is the line's trade reference, or was derived from it.
+    pub(in crate::files) fn is_of_trade(&self, reference: &SettlementReference) -> bool {
+        look_alike(reference.as_str(), self.trade.as_str())
+            || reference.as_str().strip_prefix(self.trade.as_str()).is_some_and(|rest| rest.starts_with(" ("))
+    }
+}
+
+impl Standing {
+    pub(in crate::files) const fn status(&self) -> SettlementStatus {
+        self.record.status()
+    }
+}
+
+/// Looks up the settlements that file lines have created.
+#[derive(Debug)]
+pub(crate) struct Standings {
+    journal: Arc<Journal>,
+    lookup: Arc<Lookup>,
+}
+
+impl Standings {
+    pub(crate) fn new(journal: &Arc<Journal>, lookup: &Arc<Lookup>) -> Arc<Self> {
+        Arc::new(Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) })
+    }
+
+    /// Returns the line's settlement, if any. With `may_claim`, a settlement that names no instruction is assigned to
+    /// this line's instruction.
+    pub(in crate::files) async fn own(&self, name: &LineName, claims: bool) -> Result<Option<Standing>, EngineError> {
+        let first = match &name.instruction {
+            Some(instruction) => Box::pin(self.of_instruction(name, instruction, claims)).await?,
+            None => self.at(name.party, name.trade.clone()).await?,
+        };
+        let Some(first) = first else { return Ok(None) };
+        if matches!(first.status(), SettlementStatus::Open | SettlementStatus::Settled) {
+            return Ok(Some(first));
+        }
+        let matched = self.at(name.party, matched(&first.reference)).await?;
+        Ok(Some(Standing { record: matched.map_or(first.record, |it| it.record), reference: first.reference }))
+    }
+
+    /// Whether none of these lines has an open or settled settlement.
+    pub(in crate::files) async fn is_idle(&self, names: &[LineName]) -> Result<bool, EngineError> {
+        for name in names {
+            let status = self.own(name, false).await?.map(|own| own.status());
+            if matches!(status, Some(SettlementStatus::Open | SettlementStatus::Settled)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn of_instruction(
+        &self,
+        name: &LineName,
+        instruction: &SettlementReference,
+        claims: bool,
+    ) -> Result<Option<Standing>, EngineError> {
+        let party = name.party;
+        let is_its = |found: &Standing| {
+            instruction_of(&found.record, &party).is_none_or(|named| look_alike(named, instruction.as_str()))
+        };
+        for reference in [suffixed(instruction, "TxId"), instruction.clone()] {
+            if let Some(found) = self.at(party, reference).await?.filter(is_its) {
+                let first = references_of(&found.record, &party).next().cloned();
+                return Ok(Some(Standing { reference: first.unwrap_or(found.reference), record: found.record }));
+            }
+        }
+        // An earlier release, a table row or a JSON instruction used only the trade reference.
+        if let Some(claimed) = self.journal.claimed_by([party; 2], instruction).await?.pop() {
+            return Ok(self.at(party, claimed).await?);
+        }
+        let Some(found) = self.at(party, name.trade.clone()).await?.filter(is_its) else { return Ok(None) };
+        if self.journal.trade_of(party, &found.reference).await?.is_some() {
+            return Ok(None);
+        }
+        match self.journal.claim([party; 2], &found.reference, Some(instruction).filter(|_| claims)).await? {
+            Some(other) if other != *instruction => Err(EngineError::ReferenceTaken(format!(
+                "{:?} was used without a TxId, and is assumed to be \"{other}\". If this is a further delivery, give \
+                 it a different CmonId",
+                name.trade.as_str()
+            ))),
+            Some(_) | None => Ok(Some(found)),
+        }
+    }
+
+    /// Returns the settlements between `party` and `viewer` under a trade reference, in the order of `party`'s
+    /// instructions.
+    pub(in crate::files) async fn parts(
+        &self,
+        party: Party,
+        trade: &SettlementReference,
+        viewer: &Party,
+    ) -> Result<Vec<Standing>, Problem> {
+        let mut found = Vec::new();
+        for reference in parts_of(trade) {
+            let Some(part) = self.seen_by(*viewer, party, reference).await? else { break };
+            found.extend(Some(part).filter(|part| part.record.involves(viewer)));
+        }
+        Ok(found)
+    }
+
+    /// Chooses the references for a line that has no settlement yet.
+    pub(in crate::files) async fn unused(
+        &self,
+        name: &LineName,
+    ) -> Result<(SettlementReference, FurtherReferences), EngineError> {
+        let Some(instruction) = &name.instruction else {
+            return Ok((name.trade.clone(), FurtherReferences::default()));
+        };
+        for part in parts_of(&name.trade) {
+            if !self.is_of_another(name, &part).await? {
+                let is_taken = *instruction == part || self.is_of_another(name, instruction).await?;
+                let second = if is_taken { suffixed(instruction, "TxId") } else { instruction.clone() };
+                return Ok((part, FurtherReferences { second: Some(second), ..FurtherReferences::default() }));
+            }
+        }
+        let detail = format!("{:?} already has {PARTS_MAX} instructions: use a different CmonId", name.trade.as_str());
+        Err(EngineError::ReferenceTaken(detail))
+    }
+
+    /// Chooses the reference for a new delivery. With `record_trade`, also records the delivery's trade in the journal.
+    pub(in crate::files) async fn unused_for_delivery(
+        &self,
+        name: &LineName,
+        notes: bool,
+    ) -> Result<SettlementReference, Problem> {
+        let is_taken = self.is_of_another(name, name.own()).await?;
+        let reference = if is_taken { suffixed(name.own(), "TxId") } else { name.own().clone() };
+        if notes && name.has_common_id {
+            self.journal.set_trade(name.party, reference.clone(), name.trade.clone()).await?;
+        }
+        Ok(reference)
+    }
+
+    /// Returns the settlement paired with its trade reference, or `None` for a delivery whose trade this desk does not
+    /// know.
+    pub(in crate::files) async fn by_trade(&self, party: Party, own: &Standing) -> Result<Option<Standing>, Problem> {
+        if own.record.terms.is_some() {
+            return Ok(Some(own.clone()));
+        }
+        Ok(self.journal.trade_of(party, &own.reference).await?.map(|reference| Standing { reference, ..own.clone() }))
+    }
+
+    /// Records that the party's proposal is withdrawn because of a hold, and may be released later.
+    pub(in crate::files) async fn hold(&self, party: Party, own: &Standing) -> Result<(), Problem> {
+        self.journal.set_held(NoteId::of_reference(&party, &own.reference), releases(&own.record, &party)).await
+    }
+
+    /// Returns the references under which to renew a proposal, or `None` unless this desk put it on hold.
+    pub(in crate::files) async fn release(
+        &self,
+        party: Party,
+        own: &Standing,
+    ) -> Result<Option<(SettlementReference, FurtherReferences)>, Problem> {
+        let earlier = releases(&own.record, &party);
+        let is_held = matches!(own.status(), SettlementStatus::Withdrawn | SettlementStatus::Expired)
+            && self.journal.is_held(NoteId::of_reference(&party, &own.reference), earlier).await?;
+        if !is_held {
+            return Ok(None);
+        }
+        // A journal with gaps may be missing some releases.
+        for count in (earlier + 1..).take(RELEASES_MISSED_MAX) {
+            let reference = suffixed(&own.reference, &format!("released {count}"));
+            if !self.is_used(party, &reference).await? {
+                let further = FurtherReferences { terms: Some(own.record.nonce), ..FurtherReferences::default() };
+                return Ok(Some((reference, further)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the desk's parties in `candidates` that have used `reference`, each with the position of its settlement.
+    pub(in crate::files) async fn users(
+        &self,
+        among: &[Party],
+        reference: &SettlementReference,
+    ) -> Result<Vec<(Party, u64)>, Problem> {
+        let (recorded, mut users) = (self.journal.users_of(reference.clone()).await?, Vec::new());
+        for party in among.iter().filter(|party| recorded.contains(party) || self.lookup.has_gaps(party)) {
+            users.extend(self.lookup.recall(*party, *party, reference).await?.map(|record| (*party, record.position)));
+        }
+        Ok(users)
+    }
+
+    /// Returns the settlement with `party`'s reference, if it involves the desk's party `viewer`. Fails if the
+    /// settlement's outcome is unknown.
+    pub(in crate::files) async fn seen_by(
+        &self,
+        own: Party,
+        party: Party,
+        reference: SettlementReference,
+    ) -> Result<Option<Standing>, Problem> {
+        let found = self.lookup.recall(own, party, &reference).await?.filter(|record| record.involves(&own));
+        found.iter().try_for_each(SettlementRecord::expect_known)?;
+        Ok(found.map(|record| Standing { reference, record }))
+    }
+
+    async fn at(&self, party: Party, reference: SettlementReference) -> Result<Option<Standing>, Problem> {
+        self.seen_by(party, party, reference).await
+    }
+
+    /// Whether `reference` is known to belong to another instruction. If not, the line must not choose a different
+    /// reference, because another desk may just have used this one for the same instruction.
+    async fn is_of_another(&self, name: &LineName, reference: &SettlementReference) -> Result<bool, Problem> {
+        let Some(record) = self.lookup.recall(name.party, name.party, reference).await? else { return Ok(false) };
+        Ok(match instruction_of(&record, &name.party) {
+            Some(instruction) => !look_alike(instruction, name.own().as_str()),
+            None => reference != name.own() && self.journal.trade_of(name.party, reference).await?.is_some(),
+        })
+    }
+
+    async fn is_used(&self, party: Party, reference: &SettlementReference) -> Result<bool, Problem> {
+        Ok(self.lookup.recall(party, party, reference).await?.is_some())
+    }
+}
+
+/// The reference of an acceptance, if the party's own proposal has used up the first one.
+pub(in crate::files) fn matched(first: &SettlementReference) -> SettlementReference {
+    suffixed(first, "matched")
+}
+
+/// Returns the `TxId` of the message with which `party` instructed this settlement.
+pub(in crate::files) fn instruction_of<'a>(record: &'a SettlementRecord, party: &Party) -> Option<&'a str> {
+    let second = references_of(record, party).nth(1).filter(|second| !is_release(second))?.as_str();
+    let second = Some(second).filter(|second| OfferReference::read(second).is_none())?;
+    Some(second.strip_suffix(" (TxId)").unwrap_or(second))
+}
+
+pub(in crate::files) fn references_of<'a>(
+    record: &'a SettlementRecord,
+    party: &Party,
+) -> impl Iterator<Item = &'a SettlementReference> + use<'a> {
+    let party = *party;
+    record.references.iter().filter(move |(by, ..)| *by == party).map(|(_, reference, _)| reference)
+}
+
+/// Whether the party proposed the settlement under this reference, or initiated its swap. A proposal that predates the
+/// retained history shows no reference.
+pub(in crate::files) fn is_proposal_of(party: &Party, found: &Standing) -> bool {
+    found.record.given_to(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
+        || found.record.is_made_by(party, &found.reference)
+}
+
+fn releases(record: &SettlementRecord, party: &Party) -> u32 {
+    u32::try_from(references_of(record, party).filter(|it| is_release(it)).count()).unwrap_or(u32::MAX - 1)
+}
+
+fn is_release(reference: &SettlementReference) -> bool {
+    reference.as_str().contains(" (released ")
+}
+
+fn parts_of(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
+    (1..=PARTS_MAX).map(|part| if part == 1 { trade.clone() } else { suffixed(trade, &format!("part {part}")) })
+}
+
+fn suffixed(reference: &SettlementReference, word: &str) -> SettlementReference {
+    let short = |_too_long| format!("{} ({word})", blake3::hash(reference.as_str().as_bytes())).parse();
+    format!("{reference} ({word})").parse().or_else(short).expect("a hash with a suffix is a valid reference")
+}

@@ -1,0 +1,91 @@
+//! The read credentials with which the desk reads a private ledger for externally signing parties. They are stored in a
+//! file, one per line.
+
+use std::io::ErrorKind;
+
+use ledger::policy::ReadCredential;
+use ledger::{LogTime, Party};
+use proto::Problem;
+use proto::privacy::PassRefusal;
+
+use super::Names;
+use crate::base::error::{DeskFault, disk_failed};
+
+impl Names {
+    /// Registers the desk's signers and stored read credentials with the client.
+    pub(super) fn start_reading(&self) -> Result<(), DeskFault> {
+        self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
+        let added = self.kept_passes()?.into_iter().try_for_each(|pass| self.client.add_read_credential(pass));
+        added.map_err(|fault| DeskFault::file(&self.passes_file, fault))
+    }
+
+    fn kept_passes(&self) -> Result<Vec<ReadCredential>, DeskFault> {
+        let text = match self.disk.read_text(&self.passes_file) {
+            Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
+            text => text.map_err(|fault| DeskFault::file(&self.passes_file, fault))?,
+        };
+        let lines = text.lines().filter(|line| !line.trim().is_empty());
+        lines.map(|line| line.parse().map_err(|fault| DeskFault::file(&self.passes_file, fault))).collect()
+    }
+
+    /// Stores and uses a read credential for a followed party, unless the desk has one that lasts longer. Returns the
+    /// expiry time of the credential in use. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if the credential is invalid, its party is not followed, or it cannot be stored.
+    pub fn add_pass(&self, pass: ReadCredential) -> Result<LogTime, Problem> {
+        let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
+        let (party, now) = (pass.content.party, self.client.now());
+        let ledger = self.client.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
+        let (cluster, incarnation) =
+            ledger.ok_or_else(|| invalid(&"this ledger is not private, and is too old to support read credentials"))?;
+        pass.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
+        if !pass.claim().holds() {
+            return Err(invalid(&ledger::read_credential::PassFault::FalseSignature));
+        }
+        if !self.is_followed(&party) {
+            return Err(invalid(&"the desk does not follow this party: add the party with `follow` first"));
+        }
+        let _state = self.lock();
+        let mut kept = self.kept_passes().map_err(|fault| disk_failed("read credential file", fault))?;
+        kept.retain(|known| known.content.check(cluster, incarnation, now).is_ok());
+        let of_party = kept.extract_if(.., |known| known.content.party == party).chain([pass]);
+        let longest = of_party.max_by_key(|it| (policy_version(it), it.content.valid_until)).unwrap_or(pass);
+        let lines: String = kept.iter().chain([&longest]).map(|pass| pass.to_string() + "\n").collect();
+        self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("read credential file", fault))?;
+        let was_readable = self.client.can_read_for(&party);
+        self.client.add_read_credential(longest).map_err(|fault| invalid(&fault))?;
+        // Wake the follower, which has skipped the party while it was unreadable.
+        self.followed.send_if_modified(|_| !was_readable);
+        Ok(longest.content.valid_until)
+    }
+
+    /// On a private ledger, fails if the desk has neither a key nor a valid read credential for the party.
+    ///
+    /// # Errors
+    /// The error explains how to add a read credential.
+    pub fn expect_readable(&self, party: &Party) -> Result<(), Problem> {
+        if self.client.can_read_for(party) {
+            return Ok(());
+        }
+        let why = self.why_blocked(party).unwrap_or_else(|| format!(
+            "the ledger is private, and the desk has no valid read credential for {}: add one with POST /v1/passes, \
+             or under Parties in the web UI",
+            self.book().party_text(party)
+        ));
+        // not 401, which would tell the caller to sign in again
+        Err(Problem { kind: proto::ProblemKind::Forbidden, ..PassRefusal::Needed.problem(why) })
+    }
+
+    /// Returns the followed parties whose events the desk currently cannot read.
+    pub fn unreadable(&self) -> Vec<Party> {
+        let mut followed: Vec<Party> = self.followed.borrow().iter().copied().collect();
+        followed.retain(|party| !self.client.can_read_for(party));
+        followed
+    }
+}
+
+/// The version of the policy under which a credential was signed; 0 for the founding key.
+fn policy_version(credential: &ReadCredential) -> u64 {
+    credential.policy_key.map_or(0, |(id, _)| id.version)
+}

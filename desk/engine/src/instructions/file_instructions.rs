@@ -1,0 +1,429 @@
+//! Operations of trade files on queued instructions: the changes that a line requests, and the approval of a whole
+//! file.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ledger::{AssetType, Leg, NoteId, Party, SettlementReference};
+use proto::{Problem, ProblemKind};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::timeout;
+use utoipa::ToSchema;
+
+use super::book::Book;
+use super::changes::{may_approve, unseen_amendment};
+use super::entry::{InstructionDetails, KeptState, QueuedInstruction};
+use super::publisher::Publisher;
+use super::reconcile::Reconciler;
+use super::request::USUAL_PRIORITY;
+use super::search::Queries;
+use super::state::{BookStore, EXAMINATION_TIMEOUT};
+use super::steps::HistoryEvent;
+use super::store::StoreScan;
+use super::view::KeptView;
+use crate::base::error::EngineError;
+use crate::history::assets::Assets;
+use crate::history::names::Names;
+use crate::instructions::entry::Actor;
+use crate::model::calendar::SettlementDate;
+use crate::model::caller::Caller;
+use crate::model::control::{Approval, HoldSource};
+use crate::model::request::{Amendment, KeptAction, KeptChange};
+use crate::model::visibility::Sight;
+use crate::settle::gate::ReferenceGuard;
+
+/// The number of instructions per read from the store.
+const PAGE_ENTRIES: usize = 1_000;
+
+/// The terms that a file line states. Omitted fields keep the instruction's current values.
+#[derive(Debug, Clone)]
+pub(crate) struct StatedTerms {
+    pub(crate) legs: Vec<Leg>,
+    pub(crate) is_issue: bool,
+    pub(crate) common_reference: Option<SettlementReference>,
+    pub(crate) date: Option<SettlementDate>,
+    pub(crate) last_day: Option<SettlementDate>,
+    pub(crate) priority: Option<u8>,
+}
+
+/// The changes that a file line requests for the queued instruction with the same reference.
+#[derive(Debug, Clone)]
+pub(crate) struct LineRequest {
+    pub(crate) file: Option<u64>,
+    pub(crate) cancels: bool,
+    pub(crate) holds: bool,
+    /// Whether the hold or cancellation needs no further marker, because an earlier phase of the file wrote one or this
+    /// is a dry run.
+    pub(crate) is_stop_recorded: bool,
+    pub(crate) amends: bool,
+    /// The line's terms, or `None` if they are to be ignored.
+    pub(crate) terms: Option<StatedTerms>,
+    /// The terms with which the file would queue the instruction from scratch, if the file also has the row being
+    /// amended.
+    pub(crate) as_new: Option<StatedTerms>,
+}
+
+/// The current state of the queued instructions that a file created or amended.
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
+pub struct FileInstructions {
+    /// The number of instructions in each state.
+    pub states: BTreeMap<String, u64>,
+    /// The instructions awaiting approval, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approval: Option<FileApproval>,
+}
+
+/// A summary of a file's instructions that are awaiting approval.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct FileApproval {
+    /// The number of instructions.
+    pub instructions: u64,
+    /// The maximum that each party would deliver, with one entry per asset.
+    pub delivers: Vec<PartyAmount>,
+    /// The tokens that submitted or amended the instructions, and therefore cannot approve them.
+    pub authors: Vec<String>,
+    /// A digest that identifies exactly these instructions and their terms.
+    pub digest: String,
+}
+
+/// A party and an amount.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct PartyAmount {
+    /// The party's name, or its address if it has no name.
+    pub party: String,
+    /// The amount, such as `1000.50 USD`.
+    pub amount: String,
+}
+
+impl StatedTerms {
+    /// Overlays these terms on `details`. Returns `None` if they are for a different kind of instruction or a different
+    /// party.
+    fn over(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
+        let (own, other): (Vec<Leg>, Vec<Leg>) = self.legs.iter().partition(|leg| leg.payer == details.party());
+        let is_alike =
+            self.is_issue == (details.action == KeptAction::Issue) && other.len() == details.receive.iter().len();
+        let common_reference = self.common_reference.clone().filter(|_| details.action == KeptAction::Trade);
+        Some(InstructionDetails {
+            deliver: *own.first().filter(|_| is_alike)?,
+            receive: other.first().copied(),
+            common_reference: common_reference.or_else(|| details.common_reference.clone()),
+            date: self.date.or(details.date),
+            last_day: self.last_day.or(details.last_day),
+            priority: self.priority.unwrap_or(details.priority),
+            ..details.clone()
+        })
+    }
+
+    /// Whether the instruction was originally queued with these terms.
+    fn were_first(&self, entry: &QueuedInstruction) -> bool {
+        let (common_reference, date, last_day, tolerance) = (None, None, None, None);
+        let blank = InstructionDetails {
+            common_reference,
+            date,
+            last_day,
+            tolerance,
+            priority: USUAL_PRIORITY,
+            ..entry.details.clone()
+        };
+        self.over(&blank).is_some_and(|first| first.digest() == entry.first_digest)
+    }
+}
+
+/// The operations of files on queued instructions.
+#[derive(Debug)]
+pub(crate) struct FileChanges {
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) queries: Arc<Queries>,
+}
+
+impl FileChanges {
+    /// Returns the number of the instruction with each reference. A cancelled or expired instruction counts until its
+    /// reference is used on the ledger.
+    pub(crate) async fn numbers_in_force(
+        &self,
+        references: Vec<(Party, SettlementReference)>,
+    ) -> Result<Vec<Option<u64>>, Problem> {
+        let mut numbers = Vec::with_capacity(references.len());
+        for (reference, found) in references.iter().zip(self.state.store.states_of(references.clone()).await?) {
+            numbers.push(match found {
+                Some((_, true)) if self.reconciler.use_of(reference).await?.is_some() => None,
+                found => found.map(|(number, _)| number),
+            });
+        }
+        Ok(numbers)
+    }
+
+    /// The legs of the instruction that a party has queued under a reference.
+    pub(crate) async fn legs_of(
+        &self,
+        party: Party,
+        reference: SettlementReference,
+    ) -> Result<Option<Vec<Leg>>, Problem> {
+        let Some(number) = self.numbers_in_force(vec![(party, reference)]).await?.pop().flatten() else {
+            return Ok(None);
+        };
+        Ok(Some(self.state.entry(number).await?.details.legs()))
+    }
+
+    /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
+    pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
+        let users = self.state.store.users_of(reference.clone()).await?;
+        let numbers =
+            self.numbers_in_force(users.iter().map(|(party, _)| (*party, reference.clone())).collect()).await?;
+        Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
+    }
+
+    /// Whether a user has queued or changed the instruction with a party's reference at or after `time`.
+    pub(crate) async fn was_instructed_since(
+        &self,
+        party: Party,
+        reference: SettlementReference,
+        time: ledger::LogTime,
+    ) -> Result<bool, Problem> {
+        let Some(number) = self.state.store.numbers_of(vec![(party, reference)]).await?.pop().flatten() else {
+            return Ok(false);
+        };
+        Ok(self
+            .state
+            .entry(number)
+            .await?
+            .history
+            .iter()
+            .any(|step| step.time >= time && step.by != super::entry::DESK))
+    }
+
+    /// Returns the changes, in order, that bring an instruction into the state that a line requests.
+    pub(crate) async fn changes_for(
+        &self,
+        caller: &dyn Caller,
+        number: u64,
+        wish: &LineRequest,
+    ) -> Result<Vec<KeptChange>, EngineError> {
+        let entry = self.state.entry(number).await?;
+        if wish.cancels {
+            let is_over =
+                entry.state == KeptState::Expired || (entry.state == KeptState::Cancelled && wish.is_stop_recorded);
+            return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
+        }
+        // A hold that the desk placed after a restore is released in bulk, so it cannot substitute for this hold.
+        let is_held = wish.is_stop_recorded && entry.control().holds.contains_key(&caller.hold_level());
+        let mut changes: Vec<_> =
+            (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
+        let Some(terms) = &wish.terms else { return Ok(changes) };
+        let taken = |why: &str| EngineError::ReferenceTaken(format!("{:?} {why}", entry.reference.as_str()));
+        match terms.over(&entry.details) {
+            Some(stated) if stated == entry.details => {}
+            _ if wish.as_new.as_ref().is_some_and(|new| new.were_first(&entry)) => {}
+            Some(stated) if wish.amends => {
+                let amendment = self.amendment_to(terms, &stated).await?;
+                if entry.history.iter().any(|step| step.what == HistoryEvent::amended(&amendment)) {
+                    return Err(taken(
+                        "already received this amendment and has been amended again since: a file cannot revert the \
+                         later amendment",
+                    ));
+                }
+                changes.push(KeptChange::Amend(Box::new(amendment)));
+            }
+            _ if terms.were_first(&entry) => {}
+            _ if entry.end.is_some() => {
+                return Err(taken("is already used for another queued instruction: use a new reference"));
+            }
+            _ => {
+                return Err(taken(
+                    "is already used for a queued instruction with different terms: amend it, or use a new reference",
+                ));
+            }
+        }
+        // The file that has just queued the instruction may be a replay from before another desk's hold.
+        let is_first_file = wish.file.is_some() && wish.file == entry.file;
+        let is_held_by_file = !is_first_file && !entry.releasable(Actor::of(caller, HoldSource::File)).is_empty();
+        let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
+        changes.extend(
+            (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())
+                .then_some(KeptChange::Release),
+        );
+        Ok(changes)
+    }
+
+    /// Builds the amendment for a line. The same line always gives the same amendment, regardless of the instruction's
+    /// current state.
+    async fn amendment_to(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
+        let mut amounts = Vec::new();
+        for leg in stated.legs() {
+            amounts.push(self.assets.amount_text(&leg.asset, leg.quantity).await?);
+        }
+        let mut amounts = amounts.into_iter();
+        Ok(Amendment {
+            counterparty: Some(self.names.book().party_text(&stated.counterparty())),
+            deliver: amounts.next(),
+            receive: amounts.next(),
+            common_reference: terms
+                .common_reference
+                .as_ref()
+                .and(stated.common_reference.as_ref())
+                .map(ToString::to_string),
+            settlement_date: terms.date.map(|date| date.to_string()),
+            last_day: terms.last_day.map(|date| date.to_string()),
+            priority: terms.priority,
+            ..Amendment::default()
+        })
+    }
+
+    /// An instruction as it is now, and whether its party pays the cash of a trade.
+    pub(crate) async fn view_for_line(&self, sight: &Sight, number: u64) -> Result<(KeptView, bool), Problem> {
+        Ok((
+            self.queries.acknowledge(sight, vec![number]).await?.swap_remove(0),
+            self.state.entry(number).await?.details.is_purchase(),
+        ))
+    }
+
+    pub(super) async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+        let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
+        loop {
+            let page = self.state.store.scan(StoreScan::OfFile(file), before, PAGE_ENTRIES).await?;
+            let Some(last) = page.last() else { break };
+            before = last.number;
+            for entry in page.iter().filter(|entry| is_seen(sight, entry)) {
+                *states.entry(entry.state.name().to_owned()).or_default() += 1;
+            }
+        }
+        Ok(FileInstructions { states, approval: self.approval_of(sight, file).await? })
+    }
+
+    pub(super) fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+        self.state.with_book(|book| {
+            let mut files = BTreeMap::new();
+            awaiting(book, sight).filter_map(|entry| entry.file).for_each(|file| *files.entry(file).or_default() += 1);
+            files
+        })
+    }
+
+    pub(super) async fn approve_file(
+        &self,
+        caller: &dyn Caller,
+        file: u64,
+        digest: Option<&str>,
+    ) -> Result<usize, Problem> {
+        caller.record_change("approval of a file", json!({ "file": file.to_string(), "digest": digest }))?;
+        caller.still_valid()?;
+        let sight = caller.sight();
+        let numbers = self.state.with_book(|book| {
+            let entries: Vec<&QueuedInstruction> =
+                awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
+            if !entries.is_empty() && digest.is_some_and(|digest| digest != digest_of(&entries)) {
+                return Err(Problem::bad_request(
+                    "digest",
+                    "is outdated: the file's instructions have changed. Review them again",
+                ));
+            }
+            entries.iter().try_for_each(|entry| may_approve(caller, entry)).map_err(|refusal| {
+                Problem::new(ProblemKind::Forbidden, format!("{}. Nothing in the file was approved", refusal.message))
+            })?;
+            if let Some(unseen) =
+                entries.iter().find(|it| digest.is_none() && it.has_unseen_amendment(caller.name(), Some(file)))
+            {
+                return Err(unseen_amendment("digest", unseen));
+            }
+            let now = book.now;
+            let numbers: Vec<u64> = entries.iter().map(|entry| entry.number).collect();
+            for number in &numbers {
+                book.edit(*number, caller.name(), "approved it with its file", |entry| entry.approve(now));
+            }
+            Ok(numbers)
+        })?;
+        self.state.store.sync().await?;
+        let count = numbers.len();
+        drop(timeout(EXAMINATION_TIMEOUT, self.reconciler.until_at_rest(numbers)).await);
+        Ok(count)
+    }
+
+    pub(super) fn note_file_seen(&self, caller: &dyn Caller, file: u64, digest: &str) {
+        let sight = caller.sight();
+        self.state.with_book(|book| {
+            let entries: Vec<&QueuedInstruction> =
+                awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
+            if digest == digest_of(&entries) {
+                let seen: Vec<_> = entries.iter().map(|entry| (entry.number, entry.version)).collect();
+                seen.into_iter().for_each(|(number, version)| book.note_seen(caller.name(), number, version));
+            }
+        });
+    }
+
+    /// Blocks immediate instructions with this reference while the guard is held. See [`Reconciler::claim`].
+    pub(crate) async fn claim_reference(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+    ) -> Result<ReferenceGuard, Problem> {
+        self.reconciler.claim(vec![(party, reference.clone())]).await
+    }
+
+    /// Cancels, at all desks, a reference that has no queued instruction at this desk. Returns once the cancellation is
+    /// durable locally.
+    pub(crate) async fn cancel_reference(
+        &self,
+        party: Party,
+        reference: &SettlementReference,
+        by: &str,
+    ) -> Result<(), Problem> {
+        let stored = self.state.store.add_cancellation(party, reference.clone(), by.to_owned());
+        self.state.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], by));
+        stored.await
+    }
+
+    /// Waits until the cancellations apply at all desks. See [`Publisher::until_published`].
+    pub(crate) async fn until_cancelled_everywhere(&self, references: &[NoteId]) -> bool {
+        self.publisher.until_shared(references).await
+    }
+
+    async fn approval_of(&self, sight: &Sight, file: u64) -> Result<Option<FileApproval>, Problem> {
+        let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
+        let mut approval = self.state.with_book(|book| {
+            let entries: Vec<&QueuedInstruction> =
+                awaiting(book, sight).filter(|entry| entry.file == Some(file)).collect();
+            for entry in &entries {
+                for leg in entry.legs_at_most().iter().filter(|leg| entry.details.signers().contains(&leg.payer)) {
+                    let sum = sums.entry((leg.payer, leg.asset)).or_default();
+                    *sum = sum.saturating_add(leg.quantity.minor_units());
+                }
+            }
+            let authors: std::collections::BTreeSet<&String> =
+                entries.iter().flat_map(|entry| &entry.authors).collect();
+            FileApproval {
+                instructions: u64::try_from(entries.len()).unwrap_or(u64::MAX),
+                delivers: Vec::new(),
+                authors: authors.into_iter().cloned().collect(),
+                digest: digest_of(&entries),
+            }
+        });
+        for ((party, asset), sum) in sums {
+            let (party, amount) = (self.names.book().party_text(&party), self.assets.amount_text(&asset, sum).await?);
+            approval.delivers.push(PartyAmount { party, amount });
+        }
+        approval.delivers.sort_by(|one, other| one.party.cmp(&other.party));
+        Ok(Some(approval).filter(|approval| approval.instructions > 0))
+    }
+}
+
+fn is_seen(sight: &Sight, entry: &QueuedInstruction) -> bool {
+    entry.details.signers().iter().any(|party| sight.includes(party))
+}
+
+fn awaiting<'a>(book: &'a Book, sight: &'a Sight) -> impl Iterator<Item = &'a QueuedInstruction> {
+    let numbers = book.by_state.range((KeptState::AwaitingApproval, 0)..=(KeptState::AwaitingApproval, u64::MAX));
+    let entries = numbers.filter_map(|(_, number)| Some(&book.entries.get(number)?.entry));
+    entries.filter(|entry| entry.approval == Approval::Awaited && is_seen(sight, entry))
+}
+
+fn digest_of(entries: &[&QueuedInstruction]) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for entry in entries {
+        hasher.update(entry.reference.as_str().as_bytes()).update(&[0]).update(&entry.details.digest());
+    }
+    hasher.finalize().to_hex().to_string()
+}

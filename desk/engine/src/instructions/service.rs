@@ -1,0 +1,289 @@
+//! The entry points to queued instructions and their settings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ledger::{AssetType, LogTime, Quantity};
+use proto::Problem;
+use tokio::time::sleep;
+
+use super::changes::{Changes, FileMark};
+use super::exceptions::Auditor;
+use super::file_instructions::{FileApproval, FileChanges, FileInstructions};
+use super::intake::Intake;
+use super::netting::Netter;
+use super::publisher::Publisher;
+use super::reconcile::Reconciler;
+use super::scheduler::Scheduler;
+use super::search::{DaySums, KeptPage, KeptSearch, Queries};
+use super::state::{BookStore, RETRY_PAUSE};
+use super::view::{KeptPreview, KeptView};
+use crate::base::error::{DeskFault, EngineError};
+use crate::history::assets::Assets;
+use crate::history::calendar::Calendar;
+use crate::history::follower::Follower;
+use crate::history::names::Names;
+use crate::model::calendar::{DeskTimeZone, SettlementDate};
+use crate::model::caller::Caller;
+use crate::model::control::HoldLevel;
+use crate::model::request::{KeptChange, KeptName, KeptRequest};
+use crate::model::visibility::Sight;
+use crate::settle::control_log::ControlLog;
+use crate::settle::gate::SettlementGate;
+use crate::settle::settings::DaySettings;
+
+/// Queues instructions and settles them when possible. A facade that delegates to its components.
+#[derive(Debug)]
+pub struct Day {
+    pub(super) calendar: Arc<Calendar>,
+    pub(super) controls: Arc<ControlLog>,
+    pub(super) gate: Arc<SettlementGate>,
+    pub(super) names: Arc<Names>,
+    pub(super) assets: Arc<Assets>,
+    pub(super) follower: Arc<Follower>,
+    pub(super) state: Arc<BookStore>,
+    pub(super) reconciler: Arc<Reconciler>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) auditor: Arc<Auditor>,
+    pub(super) queries: Arc<Queries>,
+    pub(super) intake: Arc<Intake>,
+    pub(super) changes: Arc<Changes>,
+    pub(super) files: Arc<FileChanges>,
+    pub(super) netter: Arc<Netter>,
+    pub(super) scheduler: Arc<Scheduler>,
+}
+
+impl Day {
+    /// The desk's time zone.
+    pub fn time_zone(&self) -> DeskTimeZone {
+        self.calendar.zone()
+    }
+
+    pub(crate) fn calendar(&self) -> &Calendar {
+        &self.calendar
+    }
+
+    /// The time of day, corrected if the local clock is known to differ from the ledger's.
+    pub fn now(&self) -> LogTime {
+        self.calendar.timestamp()
+    }
+
+    /// Returns the date of the current log time in the desk's time zone.
+    pub fn today(&self) -> SettlementDate {
+        self.calendar.today()
+    }
+
+    /// Whether any approval threshold is configured.
+    pub fn has_approvals(&self) -> bool {
+        !self.gate.rules().approval_above.is_empty()
+    }
+
+    /// Whether delivering `quantity` of `asset` requires an approval.
+    pub fn is_above_approval(&self, asset: &AssetType, quantity: Quantity) -> bool {
+        self.gate.rules().is_above_approval(asset, quantity)
+    }
+
+    /// Returns the settings that are visible to the caller.
+    pub async fn settings(&self, sight: &Sight) -> Result<DaySettings, Problem> {
+        self.gate.rules().shown(sight, &self.names, &self.assets).await
+    }
+
+    /// Updates the settings that `change` names, and returns all settings. A dry run only returns what they would be.
+    /// Approval thresholds and tolerances apply to instructions that are queued or amended afterwards.
+    ///
+    /// # Errors
+    /// If a setting is invalid, or cannot be stored.
+    pub async fn change_settings(&self, change: &DaySettings, is_trial: bool) -> Result<DaySettings, Problem> {
+        let _guard = self.intake.last_number.lock().await;
+        let rules = self.gate.rules().changed(change, &self.names, &self.assets).await?;
+        let shown = rules.shown(&Sight::ALL, &self.names, &self.assets).await?;
+        if !is_trial {
+            // Update the in-memory rules before awaiting the write, because the write continues even if the caller
+            // disconnects.
+            let stored = self.state.store.set_settings(rules.encode());
+            self.calendar.set_days(rules.days.clone());
+            self.gate.set_rules(rules);
+            if change.netting_groups.is_some() || change.netting_rates.is_some() {
+                self.state.with_book(|book| book.queues.reseed_all());
+            }
+            if change.daily_approval_above.is_some() {
+                self.state.with_book(|book| book.reserve_deliveries());
+            }
+            stored.await?;
+            self.state.wake.notify_one();
+        }
+        Ok(shown)
+    }
+
+    /// Queues an instruction. Returns once the instruction is durable and has either settled or is known to be waiting,
+    /// or after ten seconds.
+    ///
+    /// # Errors
+    /// Fails if the instruction is invalid or not permitted, or its reference is used for something else. Resubmitting
+    /// the same instruction is not an error.
+    pub async fn keep(&self, caller: &Arc<dyn Caller>, request: KeptRequest) -> Result<KeptView, EngineError> {
+        self.intake.keep(caller, request).await
+    }
+
+    /// Queues several instructions in order, as [`Self::enqueue`] does.
+    pub async fn keep_all(
+        &self,
+        caller: &Arc<dyn Caller>,
+        requests: Vec<KeptRequest>,
+    ) -> Vec<Result<KeptView, EngineError>> {
+        self.intake.keep_all(caller, requests).await
+    }
+
+    /// Describes what [`Self::enqueue`] would do, without changing anything.
+    pub async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+        self.intake.preview(caller, request).await
+    }
+
+    pub(crate) async fn admit_all(
+        &self,
+        caller: &dyn Caller,
+        requests: &[KeptRequest],
+    ) -> Vec<Result<u64, EngineError>> {
+        self.intake.admit_all(caller, requests).await
+    }
+
+    /// Changes a queued instruction, and returns its new state. Repeating a change is not an error.
+    ///
+    /// # Errors
+    /// Fails if the instruction has ended, even during the call, or the caller is not permitted. Also fails if the
+    /// outcome of an attempt in flight is not known in time.
+    pub async fn change(
+        &self,
+        caller: &Arc<dyn Caller>,
+        name: KeptName,
+        change: KeptChange,
+    ) -> Result<KeptView, EngineError> {
+        self.changes.change(caller, name, change).await
+    }
+
+    /// Changes a queued instruction for a file line, without waiting for the resulting state. A dry run only validates
+    /// the change.
+    pub(crate) async fn change_by_file(
+        &self,
+        caller: &Arc<dyn Caller>,
+        number: u64,
+        change: &KeptChange,
+        file: FileMark,
+        is_trial: bool,
+    ) -> Result<(), EngineError> {
+        self.changes.change_by_file(caller, number, change, file, is_trial).await
+    }
+
+    /// Describes the instruction as it would be after [`Self::change`], without changing anything.
+    pub async fn preview_change(
+        &self,
+        caller: &dyn Caller,
+        name: &KeptName,
+        change: &KeptChange,
+    ) -> Result<KeptPreview, EngineError> {
+        self.changes.preview_change(caller, name, change).await
+    }
+
+    /// Releases the instructions that the desk put on hold when it started from a backup or with a new journal, as far
+    /// as the caller is permitted. Returns how many were released.
+    pub async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
+        self.changes.release_after_restore(caller).await
+    }
+
+    /// Returns the current state of a queued instruction.
+    ///
+    /// # Errors
+    /// Fails if there is no such instruction, several parties use the reference, or the store fails.
+    pub async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
+        self.queries.get(sight, name).await
+    }
+
+    /// Returns one page of queued instructions.
+    pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
+        self.queries.list(sight, search).await
+    }
+
+    /// The sums of the open instructions, and of those that have ended today.
+    pub async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+        self.queries.sums(sight).await
+    }
+
+    /// Returns the instructions of a file that are visible to the caller.
+    pub async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+        self.files.of_file(sight, file).await
+    }
+
+    /// Returns the number of instructions awaiting approval, by file id.
+    pub fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+        self.files.files_awaiting_approval(sight)
+    }
+
+    /// Atomically approves all of a file's instructions that await approval, and returns how many there were. If
+    /// `digest` is given, the instructions must match it.
+    ///
+    /// # Errors
+    /// Fails if the caller wrote one of the instructions or may not submit it, or if the instructions have changed.
+    pub async fn approve_file(&self, caller: &dyn Caller, file: u64, digest: Option<&str>) -> Result<usize, Problem> {
+        self.files.approve_file(caller, file, digest).await
+    }
+
+    /// Records that a caller was shown these instructions, so that it can approve them without naming their versions.
+    pub fn note_seen(&self, caller: &dyn Caller, views: &[KeptView]) {
+        self.state
+            .with_book(|book| views.iter().for_each(|view| book.note_seen(caller.name(), view.number, view.version)));
+    }
+
+    /// Records that a caller was shown the instructions of a file that await approval.
+    pub fn note_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
+        self.files.note_file_seen(caller, file, &approval.digest);
+    }
+
+    /// Immediately checks for instructions that settled despite a stop. The check otherwise runs in the background.
+    pub async fn find_exceptions(&self) -> Result<(), Problem> {
+        drop(self.follower.confirm().await);
+        self.reconciler.read_events().await?;
+        self.auditor.sweep().await
+    }
+
+    /// Sets each token's hold level, for migrating holds stored in format 1. Call this before the engine runs. A hold
+    /// by an unknown token becomes an administrator's hold.
+    pub fn set_token_levels(&self, levels: BTreeMap<String, HoldLevel>) {
+        drop(self.reconciler.token_levels.set(levels));
+    }
+
+    pub(crate) fn for_files(&self) -> &FileChanges {
+        &self.files
+    }
+
+    pub(crate) async fn until_at_rest(&self, numbers: Vec<u64>) {
+        self.reconciler.until_at_rest(numbers).await;
+    }
+
+    /// Loads the open instructions, once the outbox is finished and the journal is current. Waits for nodes that are down.
+    pub(crate) async fn start(&self) -> Result<(), DeskFault> {
+        while let Err(problem) = self.reconciler.load().await {
+            if problem.kind == proto::ProblemKind::StorageFailed {
+                return Err(DeskFault::Journal(problem));
+            }
+            tracing::warn!(%problem, "queued instructions cannot be compared with the ledger yet");
+            sleep(RETRY_PAUSE).await;
+        }
+        self.state.with_book(|book| book.is_started = true);
+        self.state.store.clear_doubt().await.map_err(DeskFault::Journal)
+    }
+
+    /// Runs the background tasks that settle queued instructions. Returns only if the store fails.
+    pub(crate) async fn run(&self) -> DeskFault {
+        tokio::select! {
+            // Cancelling the other branches is safe, because the desk stops on this fault.
+            biased;
+            fault = self.state.store.until_failed() => fault,
+            never = self.scheduler.schedule_for_ever() => never,
+            never = self.scheduler.watch_dates() => never,
+            never = self.publisher.publish_for_ever() => never,
+            never = self.controls.renew_for_ever() => never,
+            never = self.auditor.sweep_for_ever() => never,
+            never = self.netter.net_for_ever() => never,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Handlers for read credentials, which let the desk read a private ledger for parties that sign externally.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use desk_engine::time_text;
+use ledger::identifier::canonical_bytes;
+use ledger::policy::ReadCredential;
+use ledger::read_credential::VALIDITY_MS_MAX;
+use ledger::{LogTime, UnsignedPass};
+use proto::Problem;
+use rest::HttpFailure;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::guard::{JsonBody, MaySettle};
+use super::signing::SigningKeys;
+use super::{Answered, DeskState};
+use crate::access_log::AccessEntry;
+use crate::desk::Desk;
+use crate::principal::Principal;
+
+/// The party for which to prepare a read credential.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({ "party": "carol" })))]
+pub(super) struct PassRequest {
+    party: String,
+}
+
+/// An unsigned read credential.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = PreparedPass)]
+pub(super) struct PreparedPassView {
+    /// The content in hexadecimal. Append the signature to form the read credential.
+    content: String,
+    /// The 48 bytes to sign, in hexadecimal. Use Ed25519, or ECDSA with SHA-256 for a P-256 key.
+    message: String,
+    /// Present if the party has a signing policy. Name the key that signed when you add the credential.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<SigningKeys>,
+    valid_until: String,
+}
+
+/// Prepare a read credential for external signing
+///
+/// The credential is valid for 24 hours.
+#[utoipa::path(post, path = "/v1/prepare/pass", tag = "signing", request_body = PassRequest,
+    responses((status = 200, description = "The data to sign", body = PreparedPassView)))]
+pub(super) async fn prepare_pass(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    JsonBody(asked): JsonBody<PassRequest>,
+) -> Answered<PreparedPassView> {
+    let (unsigned, message, policy) = prepared(&desk, &by, &asked.party).await?;
+    Ok(Json(PreparedPassView {
+        content: hex::encode(canonical_bytes(&unsigned)),
+        message: hex::encode(message),
+        policy,
+        valid_until: time_text(unsigned.valid_until),
+    }))
+}
+
+/// The content of a credential, the message to sign, and the keys that may sign it if the party has a policy.
+pub(crate) async fn prepared(
+    desk: &Desk,
+    by: &Principal,
+    party: &str,
+) -> Result<(UnsignedPass, [u8; 48], Option<SigningKeys>), Problem> {
+    let party = desk.engine.names().party("party", party)?;
+    by.token.may_act_for(&party)?;
+    let unsigned = desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await?;
+    let Some(state) = desk.engine.signing().policy_of(&party).await? else {
+        return Ok((unsigned, unsigned.message(), None));
+    };
+    let readers = state.policy.keys().into_iter().filter(|key| state.policy.may_read(key));
+    Ok((
+        unsigned,
+        ReadCredential::message(&unsigned, &state.id),
+        Some(SigningKeys::new(state.id, 1, readers)),
+    ))
+}
+
+/// A signed read credential.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewPass {
+    /// The credential in hexadecimal, as printed by `seriatim wallet pass`.
+    pass: String,
+    /// If `pass` is a prepared `content` followed by a signature, the entry of `policy.keys` that signed.
+    key: Option<String>,
+}
+
+/// The expiry of a party's stored read credential.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = KeptPass)]
+pub(super) struct KeptPassView {
+    party: String,
+    /// Renew the credential before this time. Otherwise the party's events are delayed until it is renewed.
+    valid_until: String,
+}
+
+/// Add a read credential
+///
+/// On a private ledger, the desk needs a read credential for each party that it follows but whose key it does not hold.
+/// This call is idempotent.
+#[utoipa::path(post, path = "/v1/passes", tag = "signing", request_body = NewPass,
+    responses((status = 200, description = "The credential was stored", body = KeptPassView)))]
+pub(super) async fn add_pass(
+    State(desk): DeskState,
+    MaySettle(by): MaySettle,
+    JsonBody(new): JsonBody<NewPass>,
+) -> Answered<KeptPassView> {
+    let (party, valid_until) = keep(&desk, &by, &new.pass, new.key.as_deref()).await?;
+    Ok(Json(KeptPassView { party, valid_until: time_text(valid_until) }))
+}
+
+/// Verifies and stores a read credential. Returns the party's name and the time at which its stored credentials expire.
+pub(crate) async fn keep(
+    desk: &Arc<Desk>,
+    by: &Principal,
+    text: &str,
+    key: Option<&str>,
+) -> Result<(String, LogTime), HttpFailure> {
+    let pass = desk.engine.signing().read_credential(text, key).await?;
+    by.token.may_act_for(&pass.content.party)?;
+    let party = desk.engine.names().book().party_text(&pass.content.party);
+    let to = serde_json::json!({ "party": party, "valid_until": time_text(pass.content.valid_until) });
+    by.log(&AccessEntry::Change { what: "pass", to })?;
+    Ok((party, desk.blocking(move |desk| Ok(desk.engine.names().add_pass(pass)?)).await?))
+}

@@ -1,0 +1,246 @@
+//! The server-rendered web UI. It offers only the operations of the `http` API, and uses the same tokens and access
+//! log.
+//!
+//! Each screen is one function from the desk's state to markup. A browser that asks for the same address as an event stream gets the
+//! markup again whenever it has changed, and a small script swaps the parts that are marked `data-live`.
+//!
+//! Invariants:
+//! 1. User input is rendered as text: all markup is built with `maud`, which escapes it.
+//! 2. No screen's cost grows with the journal or the ledger.
+//! 3. A party-scoped token sees no more than the API shows it.
+//! 4. `GET` changes nothing, and any other request must come from the web UI's own origin.
+//! 5. A form takes effect only when confirmed on a screen that describes what will happen.
+
+mod request;
+mod session;
+mod layout;
+mod components;
+mod today;
+mod blotter;
+mod export;
+mod statement;
+mod positions;
+mod form;
+mod review;
+mod instruct;
+mod queue_form;
+mod queued;
+mod queued_change;
+mod queued_list;
+mod settings;
+mod signing;
+mod settlement;
+mod timeline;
+mod proof;
+mod columns;
+mod files;
+mod file_results;
+mod file_approval;
+mod failures;
+mod parties;
+mod access;
+mod cluster;
+mod ledger;
+mod contention;
+mod batch;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use proto::Problem;
+use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, declared_only};
+
+use crate::desk::Desk;
+use crate::http::guard::guard;
+
+pub(crate) use components::file_stem;
+
+/// The Content Security Policy, which forbids inline code, external resources and framing.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
+    let screens = Router::new()
+        .route("/", get(today::show))
+        .route("/instructions", get(queued_list::show).post(queue_form::send))
+        .route("/instructions/new", get(queue_form::show))
+        .route("/instructions/review", post(queue_form::review))
+        .route("/instruction", get(queued::show).post(queued_change::send))
+        .route("/instruction/amend", get(queued_change::show_amendment))
+        .route("/instruction/review", post(queued_change::review))
+        .route("/settings", get(settings::show).post(settings::send))
+        .route("/settings/review", post(settings::review))
+        .route("/blotter", get(blotter::show))
+        .route("/new", get(instruct::show).post(instruct::send))
+        .route("/new/review", post(instruct::review))
+        .route("/submit", post(signing::submit))
+        .route("/settlements/{position}", get(settlement::show).post(settlement::answer))
+        .route("/settlements/{position}/review", post(settlement::review))
+        .route("/settlements/{position}/proof", get(proof::download))
+        .route("/files", get(files::show_all).post(files::receive))
+        .route("/files/{id}", get(files::show).post(files::decide))
+        .route("/files/{id}/answer", get(files::download))
+        .route("/files/{id}/approve", get(file_approval::show).post(file_approval::approve))
+        .route("/failures", get(failures::show))
+        .route("/failures/{id}/dismiss", post(failures::dismiss))
+        .route("/parties", get(parties::show).post(parties::add))
+        .route("/parties/review", post(parties::review))
+        .route("/tokens", post(access::add_token))
+        .route("/tokens/review", post(access::review_token))
+        .route("/passes", get(access::ask_for_pass).post(access::add_pass))
+        .route("/assets", post(parties::add_asset))
+        .route("/assets/review", post(parties::review_asset))
+        .route("/example", post(parties::add_example))
+        .route("/blotter/export", get(export::download))
+        .route("/statements", get(statement::show))
+        .route("/statements/download", get(statement::download))
+        .route("/ledger", get(ledger::show))
+        .route("/batches", get(batch::find))
+        .route("/batches/{number}", get(batch::show));
+    let sessions = Router::new()
+        .route("/sign-in", get(session::show).post(session::sign_in))
+        .route("/sign-out", post(session::sign_out));
+    declared_only(screens, declared)
+        .route_layer(from_fn_with_state(Arc::clone(desk), guard))
+        .merge(declared_only(sessions, declared))
+        .route("/page/{file}", get(file))
+        .route_layer(from_fn_with_state(Arc::clone(desk), for_browsers))
+}
+
+/// Declares the query parameters and form fields that each route accepts. All others are refused.
+fn declared() -> DeclaredRoutes {
+    use DeclaredBody::{Form, None, Other};
+    const INSTRUCTION: &[&str] = &[
+        "action",
+        "party",
+        "counterparty",
+        "deliver",
+        "deliver_asset",
+        "receive",
+        "receive_asset",
+        "reference",
+        "expires_in",
+        "terms",
+    ];
+    const ANSWERS: &[&str] = &[
+        "action",
+        "keep",
+        "party",
+        "decimal_mark",
+        "date_order",
+        "columns",
+        "columns-*",
+        "sheet",
+        "hidden_rows",
+        "number_cells",
+        "titles",
+        "mapping",
+        "mapping-saved",
+        "save_mapping",
+    ];
+    const BLOTTER: &[&str] = blotter::PARAMETERS;
+    const PROPOSAL_ANSWER: &[&str] = &["action", "party", "terms", "reference"];
+    const PARTY: &[&str] = &["name", "key", "address"];
+    const TOKEN: &[&str] = &["token", "party", "rights", "sight"];
+    const ASSET: &[&str] = &["issuer", "symbol", "name", "decimals"];
+    const PARTY_FORMS: &[&str] =
+        &["name", "key", "address", "token", "party", "rights", "sight", "issuer", "symbol", "decimals"];
+    DeclaredRoutes::default()
+        .with("GET", "/", BLOTTER, None)
+        .with("GET", "/blotter", BLOTTER, None)
+        .with("GET", "/new", INSTRUCTION, None)
+        .with("POST", "/new", &[], Form(INSTRUCTION))
+        .with("POST", "/new/review", &[], Form(INSTRUCTION))
+        .with("GET", "/instructions", queued_list::PARAMETERS, None)
+        .with("POST", "/instructions", &[], Form(queue_form::FIELDS))
+        .with("GET", "/instructions/new", queue_form::FIELDS, None)
+        .with("POST", "/instructions/review", &[], Form(queue_form::FIELDS))
+        .with("GET", "/instruction", &["party", "reference"], None)
+        .with("POST", "/instruction", &[], Form(queued_change::FIELDS))
+        .with("GET", "/instruction/amend", queued_change::FIELDS, None)
+        .with("POST", "/instruction/review", &[], Form(queued_change::FIELDS))
+        .with("GET", "/settings", settings::FIELDS, None)
+        .with("POST", "/settings", &[], Form(settings::FIELDS))
+        .with("POST", "/settings/review", &[], Form(settings::FIELDS))
+        .with("POST", "/submit", &[], Form(&["body", "signature-*", "policy", "key-*", "key-signature-*"]))
+        .with(
+            "GET",
+            "/failures",
+            &["reference", "party", "amount", "asset", "since", "until", "state", "file", "after"],
+            None,
+        )
+        .with("GET", "/files", &["after"], None)
+        .with("POST", "/settlements/{position}", &[], Form(PROPOSAL_ANSWER))
+        .with("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_ANSWER))
+        .with("POST", "/files", &["name"], Other)
+        .with("GET", "/files/{id}", &["status", "after"], None)
+        .with("POST", "/files/{id}/approve", &[], Form(&["digest"]))
+        .with("POST", "/files/{id}", &[], Form(ANSWERS))
+        .with("GET", "/parties", PARTY_FORMS, None)
+        .with("POST", "/parties", &[], Form(PARTY))
+        .with("POST", "/parties/review", &[], Form(PARTY))
+        .with("POST", "/tokens", &[], Form(TOKEN))
+        .with("POST", "/tokens/review", &[], Form(TOKEN))
+        .with("GET", "/passes", &["party"], None)
+        .with("POST", "/passes", &[], Form(&["content", "signature", "key"]))
+        .with("POST", "/assets", &[], Form(ASSET))
+        .with("POST", "/assets/review", &[], Form(ASSET))
+        .with("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)
+        .with("GET", "/statements", statement::PARAMETERS, None)
+        .with("GET", "/statements/download", statement::DOWNLOAD_PARAMETERS, None)
+        .with("GET", "/batches", &["number"], None)
+        .with("POST", "/sign-in", &[], Form(&["token", "next"]))
+}
+
+/// Middleware that reads the token from the session, refuses cross-site requests, and renders errors as HTML.
+async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) -> Response {
+    let signed_in = session::signed_in(&desk, request.headers());
+    let token = signed_in.as_ref().map(|session| Arc::clone(&session.token));
+    if let Some(session) = signed_in {
+        request.extensions_mut().insert(session);
+    }
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let here = request.uri().path_and_query().filter(|_| is_read).map_or("/", |path| path.as_str()).to_owned();
+    let response = match session::expect_own_origin(request.headers()) {
+        Err(foreign) if !is_read => HttpFailure::from(foreign).into_response(),
+        Ok(()) | Err(_) => next.run(request).await,
+    };
+    let screen = response.extensions().get::<HttpFailure>().map(|failure| match response.status() {
+        StatusCode::UNAUTHORIZED => session::screen(&here, None),
+        // Disable automatic updates, because reloading a form's response would resubmit the form.
+        _ if !is_read => layout::failure(failure).live(false),
+        _ => layout::failure(failure),
+    });
+    let response = match screen {
+        Some(screen) => {
+            let (mut parts, _problem) = response.into_parts();
+            parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+            parts.headers.remove(header::CONTENT_LENGTH);
+            Response::from_parts(parts, layout::document(&desk, token.as_deref(), &screen).into_string().into())
+        }
+        None => response,
+    };
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (headers, response).into_response()
+}
+
+async fn file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
+    let (media, content) = match name.as_str() {
+        "page.css" => ("text/css", include_str!("../page/page.css")),
+        "page.js" => ("text/javascript", include_str!("../page/page.js")),
+        "keys.js" => ("text/javascript", include_str!("../page/keys.js")),
+        "icon.svg" => ("image/svg+xml", include_str!("../page/icon.svg")),
+        _ => return Err(Problem::not_found("file", name).into()),
+    };
+    Ok(([(header::CONTENT_TYPE, format!("{media}; charset=utf-8"))], content).into_response())
+}

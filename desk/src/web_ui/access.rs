@@ -1,0 +1,127 @@
+//! Screens that grant access: creating a token for a participant, and adding a read credential for a party that signs
+//! externally.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use ledger::identifier::canonical_bytes;
+use maud::{Markup, html};
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+
+use super::components::{party_markup, time};
+use super::form::{FilledForm, FormValues};
+use super::layout::Screen;
+use super::request::Visit;
+use super::review::Review;
+use crate::http::read_credentials;
+use crate::http::tokens::{TokenView, register_token};
+use crate::tokens::{TokenRight, valid_token_name};
+
+pub(super) fn token_form(form: &FilledForm) -> Markup {
+    let choices = |pairs: [(&str, &str); 2]| pairs.map(|(value, text)| (value.to_owned(), text.to_owned()));
+    html! {
+        form #add-token .card method="post" action="/tokens/review" {
+            h2 { "Add a token" }
+            (form.failure_besides(&["token", "party"]))
+            .two { (form.field("token", "Token name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
+            (form.choice("rights", "Rights", &choices([("settle", "View and settle"), ("see", "View only")])))
+            (form.choice("sight", "Visibility", &choices([("own", "Only this party's activity"), ("all", "All parties of the desk")])))
+            button .primary { "Add the token…" }
+        }
+    }
+}
+
+pub(super) async fn review_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Administer)?;
+    let words = match token_words(&visit, &values) {
+        Ok(words) => words,
+        Err(problem) => return super::parties::refuse_token(visit, FilledForm::failed(values, problem.into())).await,
+    };
+    let consequence = "Anyone who has the token has this access until an administrator revokes it.";
+    let back = &format!("/parties?{}#add-token", values.query());
+    let review = Review { words, consequence, button: "Add the token", action: "/tokens", back, section: "/parties" };
+    Ok(review.answer(&visit, &values))
+}
+
+fn token_words(visit: &Visit, values: &FormValues) -> Result<Markup, Problem> {
+    let name = valid_token_name(values.required("token")?)?;
+    let party = party_markup(&visit.desk, &visit.desk.engine.names().party("party", values.required("party")?)?);
+    Ok(html! {
+        p .lead {
+            "The token " strong { (name) } " will see "
+            @if values.get("sight") == Some("all") { strong { "all parties" } " of the desk" } @else { "only the activity of " (party) }
+            @if values.get("rights") == Some("settle") { ", and may " strong { "settle any amount" } " for " (party) "." } @else { ", and may not settle." }
+        }
+    })
+}
+
+pub(super) async fn add_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    let added = async {
+        let may_settle = values.get("rights") == Some("settle");
+        let new = TokenView {
+            name: values.required("token")?.to_owned(),
+            rights: [TokenRight::See].into_iter().chain(may_settle.then_some(TokenRight::Settle)).collect(),
+            parties: Some(vec![values.required("party")?.to_owned()]),
+            confined: values.get("sight") != Some("all"),
+            limits: None,
+            secret: None,
+        };
+        register_token(&visit.desk, &visit.by, new).await
+    };
+    let token = match added.await {
+        Ok(token) => token,
+        Err(failure) => return super::parties::refuse_token(visit, FilledForm::failed(values, failure)).await,
+    };
+    let markup = html! {
+        section .card.narrow {
+            h1 { "Token " (token.name) }
+            p { "This token is shown only once. Send it to its owner over a secure channel." }
+            pre #secret { (token.secret.unwrap_or_default()) }
+            p .hint { @if token.confined { "The token can see only its own party's activity." } @else { "The token can see all of the desk's parties." } }
+            p { a href="/parties" { "Back to Parties" } }
+        }
+    };
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Token", markup).under("/parties")))
+}
+
+pub(super) async fn ask_for_pass(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let desk = &visit.desk;
+    let (unsigned, message, policy) = read_credentials::prepared(desk, &visit.by, asked.required("party")?).await?;
+    let message = hex::encode(message);
+    let markup = html! {
+        form #signing .card.narrow method="post" action="/passes" {
+            h1 { "Sign this read credential" }
+            p {
+                "The desk will be able to read the activity of " (party_markup(desk, &unsigned.party)) " until "
+                (time(unsigned.valid_until, desk.engine.client().now())) " UTC. A read credential cannot move funds."
+            }
+            input type="hidden" name="content" value=(hex::encode(canonical_bytes(&unsigned)));
+            details #by-hand open[policy.is_some()] {
+                summary { "Sign elsewhere" }
+                p .hint { "Sign these bytes with the party's key, and paste the signature in hexadecimal." }
+                pre { (message) }
+                @if let Some(policy) = &policy {
+                    .field { label for="key" { "Key" } select #key name="key" { @for key in &policy.keys { option { (key) } } } }
+                }
+                .field {
+                    label for="signature" { "Signature" }
+                    input #signature name="signature" data-signer=[policy.is_none().then_some(unsigned.party)] data-message=(message) autocomplete="off";
+                }
+            }
+            p .wrong role="alert" data-failure {}
+            .actions { button .primary { "Sign and submit" } a href="/parties" { "Cancel" } }
+        }
+    };
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/parties")))
+}
+
+pub(super) async fn add_pass(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let text = [values.required("content")?, values.required("signature")?].concat();
+    read_credentials::keep(&visit.desk, &visit.by, &text, values.get("key")).await?;
+    Ok(Redirect::to("/parties").into_response())
+}

@@ -1,0 +1,226 @@
+//! The batch screen, which shows a batch's transactions, their dependency graph and the provers' attestations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::response::{Redirect, Response};
+use desk_engine::Sight;
+use futures::{FutureExt, StreamExt};
+use ledger::dependency::{ConflictKind, Dependencies};
+use ledger::effects::Effects;
+use ledger::transaction::ReceivedTransaction;
+use ledger::{Head, OutcomeRecord, RecordedOutcome};
+use maud::{Markup, html};
+use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, QueryParameters};
+use tokio::sync::OnceCell;
+
+use super::components::{counted, missing, number, party_markup, short, time};
+use super::form::FormValues;
+use super::layout::Screen;
+use super::request::{Visit, with_part_timeout};
+use super::timeline::settlements_in;
+use crate::batches::{self, ReadBatch};
+use crate::contention::{first_signer, winner_of};
+use crate::desk::Desk;
+
+/// The maximum number of transactions listed in the table.
+const ROWS_MAX: usize = 100;
+/// The maximum number of levels drawn in the dependency graph. Within a level, conflicting transactions come first.
+const LEVELS_MAX: usize = 40;
+const LEVEL_ROWS_MAX: usize = 16;
+/// Distances in the graph, in pixels.
+const LEVEL_WIDTH: usize = 84;
+const ROW_HEIGHT: usize = 36;
+const RADIUS: usize = 14;
+
+/// Redirects to the requested batch, or to the newest batch if no number is given.
+pub(super) async fn find(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Redirect, HttpFailure> {
+    let number = asked.get("number").map(batch_number).transpose()?.unwrap_or(visit.desk.engine.follower().reached());
+    Ok(Redirect::to(&format!("/batches/{number}")))
+}
+
+pub(super) async fn show(visit: Visit, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
+    let number = batch_number(&number)?;
+    let content = Arc::new(OnceCell::new());
+    visit.show(move |visit| render(visit, number, Arc::clone(&content)).boxed()).await
+}
+
+fn batch_number(text: &str) -> Result<u64, Problem> {
+    let digits: String =
+        text.chars().filter(|character| !character.is_whitespace() && !",._'".contains(*character)).collect();
+    digits.parse().map_err(|_no_number| Problem::bad_request("number", "must be a whole number, 1 or greater"))
+}
+
+/// Renders the batch screen. `content` caches the parts that never change between updates: the summary, and the graph
+/// with the table.
+async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 2]>>) -> Result<Screen, HttpFailure> {
+    let (desk, newest) = (&visit.desk, visit.desk.engine.follower().reached());
+    if !(1..=newest).contains(&batch_number) {
+        let why = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
+        return Err(Problem::new(ProblemKind::NotFound, why).into());
+    }
+    let sight = visit.sight();
+    let [facts, transactions] = content.get_or_try_init(|| read(desk, &sight, batch_number)).await?;
+    let attested = with_part_timeout(attested(desk, &sight, batch_number)).await;
+    let body = html! {
+        .heading {
+            h1 { "Batch " (number(batch_number)) }
+            nav .pages aria-label="Batches" {
+                @if batch_number > 1 { a href={ "/batches/" (batch_number - 1) } { "← Earlier" } }
+                @if batch_number < newest { a href={ "/batches/" (batch_number + 1) } { "Later →" } }
+            }
+        }
+        section .card {
+            (facts)
+            #attested data-live { @match &attested { Ok((markup, _)) => (markup), Err(why) => (missing(why)) } }
+        }
+        (transactions)
+    };
+    let is_final = attested.is_ok_and(|(_, is_final)| is_final);
+    Ok(Screen::new(format!("Batch {batch_number}"), body).under("/ledger").live(!is_final))
+}
+
+async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2], HttpFailure> {
+    let ended = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
+    let client = desk.engine.client();
+    let batch = batches::from(client, number).await?.next().await.ok_or_else(ended)??;
+    let (head, is_whole) = (batch.head(), matches!(batch, ReadBatch::Whole(_)) && !sight.is_confined());
+    let mut decided = batch.transactions(client, |_| true).await?;
+    decided.retain(|decided| batches::is_seen(sight, decided));
+    let draw = move |desk: &Desk| {
+        let (records, transactions): (Vec<_>, Vec<_>) = decided.into_iter().unzip();
+        let effects: Vec<Effects> =
+            transactions.iter().map(|sent| Effects::of(&sent.id(), &sent.transaction().body)).collect();
+        let dependencies =
+            Dependencies::of(&transactions.iter().map(ReceivedTransaction::id).zip(&effects).collect::<Vec<_>>());
+        let content = html! {
+            @if !records.is_empty() {
+                section .card { h2 { "Dependency graph" } (graph(&records, &dependencies)) }
+                section .card { h2 { "Transactions" } (table(desk, &records, &transactions)) }
+            } @else if is_whole {
+                section .card { p .empty { "This batch has no transactions. It either changes the configuration or contained only duplicates." } }
+            }
+        };
+        let facts = html! {
+            (facts(desk, &head, &records, &dependencies))
+            @if !is_whole { p .hint { "Only the transactions of your parties are counted and shown." } }
+        };
+        Ok([facts, content])
+    };
+    desk.blocking(draw).await
+}
+
+/// Renders the batch's attestations. Also returns whether every prover has finished with the batch.
+async fn attested(desk: &Desk, sight: &Sight, batch: u64) -> Result<(Markup, bool), Problem> {
+    let status = desk.engine.client().proof_status(client::Consistency::Local).await?;
+    let provers: Vec<_> = status.provers.iter().map(|prover| prover.key).collect();
+    let mut found = desk.engine.client().attestations_of(batch).await?;
+    found.retain(|found| found.attestation.verify_signature(&provers).is_ok());
+    let is_final =
+        !found.is_empty() && status.provers.iter().all(|prover| prover.last_batch >= batch) || provers.is_empty();
+    let markup = html! {
+        ul .checks {
+            @for attestation in found.iter().map(|found| &found.attestation) {
+                @let (findings, is_proved) = (&attestation.findings, attestation.findings.verdict.is_proved());
+                li .passed[is_proved] .failed[!is_proved] {
+                    strong { @if is_proved { "Proved" } @else if sight.is_confined() { "Not proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
+                    @let (first, last) = (findings.statement.first_batch, findings.statement.last_batch);
+                    @if first < last { ", together with batches " (first) " to " (last) } "."
+                    @if attestation.covers_signatures() { " It verified every signature." } @else if is_proved { " It did not verify signatures." }
+                }
+            }
+            @if provers.is_empty() { li .waiting { "This ledger has no prover." } } @else if !is_final { li .waiting { "Waiting for a prover…" } }
+        }
+    };
+    Ok((markup, is_final))
+}
+
+fn facts(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
+    let rejected = records.iter().filter(|record| !record.outcome.is_committed()).count();
+    html! {
+        dl .facts {
+            div { dt { "UTC" } dd { (time(head.log_time, desk.engine.client().now())) } }
+            div { dt { "Transactions" } dd { (number(records.len())) } }
+            div { dt { "Rejected" } dd { (number(rejected)) } }
+            div { dt { "Longest chain" } dd { (number(dependencies.critical_path().len())) } }
+            div { dt { "Maximum parallelism" } dd { (number(dependencies.width())) } }
+            div { dt { "Log root" } dd { (short(head.log_root)) } }
+        }
+    }
+}
+
+/// Draws the dependency graph with one column per level. Transactions depend only on columns to their left.
+fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
+    let mut has_conflict = vec![false; records.len()];
+    for conflict in dependencies.conflicts() {
+        (has_conflict[conflict.earlier], has_conflict[conflict.later]) = (true, true);
+    }
+    let mut centres = BTreeMap::new();
+    for (level, mut places) in dependencies.levels().into_iter().take(LEVELS_MAX).enumerate() {
+        places.sort_by_key(|place| !has_conflict[*place]);
+        for (row, place) in places.into_iter().take(LEVEL_ROWS_MAX).enumerate() {
+            centres.insert(place, (level * LEVEL_WIDTH + ROW_HEIGHT / 2, row * ROW_HEIGHT + ROW_HEIGHT / 2));
+        }
+    }
+    let (width, height) = centres.values().fold((0, 0), |(width, height), (x, y)| (width.max(*x), height.max(*y)));
+    let edges: BTreeMap<_, _> =
+        dependencies.conflicts().iter().map(|conflict| ((conflict.earlier, conflict.later), conflict.kind)).collect();
+    html! {
+        .scrolls tabindex="0" role="region" aria-label="Dependency graph" {
+            svg .graph width=(width + ROW_HEIGHT / 2) height=(height + ROW_HEIGHT / 2) {
+                @for ((earlier, later), kind) in edges {
+                    @if let (Some((x, y)), Some((to_x, to_y))) = (centres.get(&earlier), centres.get(&later)) {
+                        @let middle = usize::midpoint(*x, *to_x);
+                        path .race[kind == ConflictKind::WriteAfterWrite] d=(format!("M{x} {y}C{middle} {y} {middle} {to_y} {to_x} {to_y}")) {}
+                    }
+                }
+                @for (place, (x, y)) in &centres {
+                    g .rejected[!records[*place].outcome.is_committed()] {
+                        title { (records[*place].transaction) }
+                        circle cx=(x) cy=(y) r=(RADIUS) {}
+                        text x=(x) y=(y) { (place + 1) }
+                    }
+                }
+            }
+        }
+        p .hint {
+            "Transactions in the same column can run in parallel, after the columns to their left. A solid line \
+             means that one transaction needs an output of the other. A dashed line means that both compete for \
+             the same output. Rejected transactions are drawn hollow."
+            @if centres.len() < records.len() { " " (counted(records.len() - centres.len(), "transaction is", "transactions are")) " not drawn." }
+        }
+    }
+}
+
+fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransaction]) -> Markup {
+    html! {
+        table .stacked {
+            thead { tr { th { "No." } th { "Transaction" } th { "Signed by" } th { "Contents" } th { "Outcome" } } }
+            tbody {
+                @for (place, (record, sent)) in records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
+                    tr {
+                        td { (place + 1) }
+                        td { (short(record.transaction)) }
+                        td { @if let Some(signer) = first_signer(sent) { (party_markup(desk, &signer)) } }
+                        td {
+                            @if sent.policy_change().is_some() { "signing policy change" }
+                            @else { (counted(settlements_in(&sent.transaction().body), "settlement", "settlements")) }
+                        }
+                        td {
+                            @match &record.outcome {
+                                RecordedOutcome::Committed { .. } => span .badge.settled { "committed" },
+                                RecordedOutcome::Rejected(why) => span .badge.rejected title=(why) { (why.code()) " " (why.name()) },
+                            }
+                            @if let Some(winner) = winner_of(&record.outcome) { " lost to " (short(winner)) }
+                        }
+                    }
+                }
+            }
+        }
+        @if transactions.len() > ROWS_MAX { p .hint { "Showing the first " (ROWS_MAX) "." } }
+    }
+}

@@ -1,0 +1,67 @@
+//! Renders how a trade file's columns were interpreted, and the questions about ambiguous columns.
+
+use maud::{Markup, html};
+use trades::{ColumnMeaning, FileQuestion, TableReading};
+
+use super::components::sentence;
+
+/// The saved mappings that a user can choose, and whether the user may save another.
+#[derive(Debug, Clone)]
+pub(super) struct MappingChoices {
+    /// The names of the saved mappings.
+    pub(super) saved: Vec<String>,
+    pub(super) may_save: bool,
+}
+
+pub(super) fn columns(reading: &TableReading) -> Markup {
+    let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
+    html! {
+        section .card {
+            h2 { @if reading.is_of_elements { "Elements" } @else { "Columns" } }
+            dl .facts {
+                @for (heading, meaning) in &reading.read { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
+            }
+            p { "Not read: " @if reading.not_read.is_empty() { "none" } (list(&reading.not_read)) }
+            @if let Some(sheet) = &reading.sheet { p { "Sheet: " bdi { (sheet) } } }
+            @if !reading.sheets_not_read.is_empty() { p { "Sheets not read: " (list(&reading.sheets_not_read)) } }
+            @if let Some(mapping) = &reading.mapping { p { "Mapping: " (mapping) } }
+        }
+    }
+}
+
+/// Renders a question about an ambiguous file. Choosing an option is not required, because a saved or manual mapping
+/// can be used instead.
+pub(super) fn question(number: usize, question: &FileQuestion) -> Markup {
+    let name = if question.option == "columns" { format!("columns-{number}") } else { question.option.to_owned() };
+    html! {
+        fieldset {
+            legend { bdi { (sentence(&question.subject())) } }
+            @for reading in &question.readings {
+                label { input type="radio" name=(name) value=(reading.answer); " " bdi { (reading.meaning) } }
+            }
+        }
+    }
+}
+
+pub(super) fn own_answers(choices: &MappingChoices, save_as: Option<&str>) -> Markup {
+    html! {
+        details {
+            summary { "Map columns manually, or use a saved mapping" }
+            label { "Columns" input name="columns" placeholder="Deal No:reference, Fee:ignore" autocomplete="off"; }
+            p .hint { "Meanings: " (ColumnMeaning::names().collect::<Vec<_>>().join(", ")) }
+            @if !choices.saved.is_empty() {
+                label { "Saved mapping" select name="mapping-saved" {
+                    option value="" {}
+                    @for name in &choices.saved { option { (name) } }
+                    option { "none" }
+                } }
+            }
+        }
+        @if choices.may_save {
+            label {
+                "Save these answers as a mapping for all files with this header (optional name)"
+                input name="save_mapping" value=[save_as] pattern=r"[A-Za-z0-9_\-]{1,64}" autocomplete="off";
+            }
+        }
+    }
+}

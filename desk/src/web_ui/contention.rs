@@ -1,0 +1,109 @@
+//! The heat map of transaction conflicts. It has a row for each losing party and contended resource, a column for each
+//! winner, and a suggested remedy.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ledger::Party;
+use maud::{Markup, html};
+
+use super::components::{counted, number, party_markup};
+use crate::contention::{LostRace, RACES_MAX, RacePrize, SCAN_BATCHES};
+use crate::desk::Desk;
+
+const ROWS_MAX: usize = 12;
+const COLUMNS_MAX: usize = 8;
+/// The number of colour intensities in the heat map.
+const SHADES: usize = 4;
+/// The `serial` strategy is recommended for up to this many losing transactions per position.
+const RIVALS_FOR_SERIAL: usize = 2;
+/// The number of competing payments that fit into one transaction with `batching:50`.
+const RIVALS_FOR_BATCHING: usize = 50;
+
+pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
+    if races.is_empty() {
+        return html! { p .empty { "No recent transactions have conflicted." } };
+    }
+    let rows = most_frequent(races, |race| (race.loser, race.prize));
+    let winners: Vec<Option<Party>> =
+        most_frequent(races, |race| race.winner).into_iter().map(|(winner, _)| winner).take(COLUMNS_MAX).collect();
+    let peak =
+        most_frequent(races, |race| (race.loser, race.prize, race.winner)).first().map_or(1, |(_, lost)| lost.len());
+    let party = |party: &Option<Party>| party.map_or_else(|| html! { "unknown" }, |party| party_markup(desk, &party));
+    html! {
+        .scrolls tabindex="0" role="region" aria-label="Conflicts" {
+            table .heat {
+                thead { tr { th { "Loser" } th { "Contended resource" } @for winner in &winners { th .winner { "to " (party(winner)) } } th { "Remedy" } } }
+                tbody {
+                    @for ((loser, prize), lost) in rows.iter().take(ROWS_MAX) {
+                        tr {
+                            th scope="row" { (party(loser)) }
+                            td { (prize_name(*prize)) }
+                            @for winner in &winners {
+                                @let here: Vec<_> = lost.iter().filter(|race| race.winner == *winner).collect();
+                                td class={ "cell shade-" ((here.len() * SHADES).div_ceil(peak)) } {
+                                    @if let Some(last) = here.last() {
+                                        a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number(here.len())) }
+                                    }
+                                }
+                            }
+                            td .advice { (advice(desk, *loser, *prize, lost)) }
+                        }
+                    }
+                }
+            }
+        }
+        p .hint {
+            (counted(races.len(), "lost race", "lost races")) " in the last " (number(SCAN_BATCHES)) " batches, grouped by first signer"
+            @if races.len() == RACES_MAX { "; older races are omitted" }
+            @if rows.len() > ROWS_MAX { "; only the most frequent are shown" }
+            ". A party loses to itself when two of its transactions spend the same position."
+        }
+    }
+}
+
+/// Groups the conflicts by `key`, largest group first.
+fn most_frequent<'a, K: Ord>(
+    races: impl IntoIterator<Item = &'a LostRace>,
+    key: impl Fn(&LostRace) -> K,
+) -> Vec<(K, Vec<&'a LostRace>)> {
+    let mut groups = BTreeMap::<K, Vec<&LostRace>>::new();
+    races.into_iter().for_each(|race| groups.entry(key(race)).or_default().push(race));
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(_, races)| Reverse(races.len()));
+    groups
+}
+
+fn prize_name(prize: RacePrize) -> String {
+    match prize {
+        RacePrize::Position(symbol) => format!("a position in {symbol}"),
+        RacePrize::Proposal => "a proposal".to_owned(),
+        RacePrize::Grant => "a grant".to_owned(),
+        RacePrize::Reference => "a reference".to_owned(),
+    }
+}
+
+fn advice(desk: &Desk, loser: Option<Party>, prize: RacePrize, lost: &[&LostRace]) -> Markup {
+    let rivals = most_frequent(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
+    let strategy = if rivals <= RIVALS_FOR_SERIAL {
+        "serial"
+    } else if rivals <= RIVALS_FOR_BATCHING {
+        "batching:50"
+    } else {
+        "shards:16:50"
+    };
+    html! {
+        @match prize {
+            RacePrize::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own(&loser)) => {
+                "Another process also spends with this key. Send all of the party's instructions to one desk."
+            },
+            RacePrize::Position(_) => {
+                "Use the strategy " code { (strategy) } " in a single process. Up to " (number(rivals + 1)) " transactions competed for one position."
+            },
+            RacePrize::Proposal => "The proposal had already been accepted, rejected, withdrawn or returned. Respond \
+                sooner, or use a longer expiry.",
+            RacePrize::Grant => "No strategy helps, because the issuer had revoked the grant.",
+            RacePrize::Reference => "No action is needed. A duplicate was rejected, so the reference settled only once.",
+        }
+    }
+}

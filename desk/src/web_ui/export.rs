@@ -1,0 +1,100 @@
+//! Exports all results of a blotter search as CSV.
+
+use axum::response::Response;
+use client::with_decimals;
+use desk_engine::{AssetDecimals, ReadRequest, SettlementRecord, time_text};
+use ledger::{EventKind, Leg};
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+use trades::CsvCell::{Number, Text};
+use trades::CsvWriter;
+
+use super::form::FormValues;
+use super::request::Visit;
+use crate::desk::Desk;
+use crate::period::date_text;
+use crate::statements::attachment;
+
+/// The maximum number of journal pages in an export, which is built in memory. Each page scans at most 10,000
+/// settlements.
+const PAGES_MAX: usize = 100;
+const PAGE_ROWS: usize = 1_000;
+const HEADINGS: [&str; 14] = [
+    "time",
+    "reference",
+    "status",
+    "kind",
+    "payer",
+    "receiver",
+    "amount",
+    "asset",
+    "return_amount",
+    "return_asset",
+    "payer_reference",
+    "receiver_reference",
+    "transaction",
+    "detail",
+];
+
+pub(super) async fn download(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    let (desk, filter) = (&visit.desk, super::blotter::filter(&visit, &asked)?);
+    let (mut table, mut after, mut remarks) = (CsvWriter::new(&HEADINGS), None, Vec::new());
+    for _ in 0..PAGES_MAX {
+        let request = ReadRequest { filter: filter.clone(), after, skip_gaps: true };
+        let page = desk.engine.reader().page(request, true, PAGE_ROWS).await?;
+        let decimals = desk.engine.assets().decimals_in(&page.records).await?;
+        for record in &page.records {
+            add_rows(desk, &decimals, &mut table, record);
+        }
+        remarks.extend(page.warning.filter(|warning| !remarks.contains(warning)));
+        remarks.extend(page.gaps.iter().filter(|_| after.is_none()).map(super::blotter::gap_text));
+        after = page.next;
+        if after.is_none() {
+            for remark in &remarks {
+                table.row(["", "", "", "remark"].into_iter().chain([""; 9]).chain([remark.as_str()]).map(Text));
+            }
+            let stem = format!("blotter {}", date_text(desk, desk.engine.day().now()));
+            return Ok(attachment(CsvWriter::MEDIA_TYPE, &stem, "csv", table.finish()));
+        }
+    }
+    let why = "too many settlements match for one export: choose a shorter period with From and To";
+    Err(Problem::bad_request("from", why).into())
+}
+
+/// Writes one row for a payment or a two-leg swap, and one row per leg for other terms.
+fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record: &SettlementRecord) {
+    let book = desk.engine.names().book();
+    let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {
+        [leg, back] if (leg.payer, leg.receiver) == (back.receiver, back.payer) => vec![(leg, Some(back))],
+        legs => legs.iter().map(|leg| (leg, None)).collect(),
+    };
+    let kinds = [(EventKind::Paid, "payment"), (EventKind::Issued, "issue")];
+    let kind = kinds.into_iter().find(|(event, _)| *event == record.event).map_or("swap", |(_, kind)| kind);
+    for (leg, back) in rows {
+        let mut amounts = [const { (String::new(), String::new()) }; 2];
+        for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(back)) {
+            *cells = (with_decimals(&leg.quantity, decimals.of(&leg.asset)), book.asset_text(&leg.asset));
+        }
+        let (time, transaction) = (time_text(record.time), record.transaction.to_string());
+        let [payer, receiver] = [leg.payer, leg.receiver].map(|party| book.party_text(&party));
+        let reference = desk.engine.presenter().nearest_reference(record, None).unwrap_or_default();
+        let detail = if record.is_from_state() {
+            "happened at or before this time: the ledger has pruned its batch"
+        } else {
+            ""
+        };
+        let first = [&time, reference, record.status().name(), kind, &payer, &receiver].map(Text);
+        let given = [leg.payer, leg.receiver].map(|party| record.reference_of(&party));
+        let [of_payer, of_receiver] = given.each_ref().map(|given| given.as_ref().map_or("", |given| given.as_str()));
+        let last = [of_payer, of_receiver, &transaction, detail].map(Text);
+        table.row(
+            first
+                .into_iter()
+                .chain(amounts.iter().flat_map(|(number, asset)| [Number(number), Text(asset)]))
+                .chain(last),
+        );
+    }
+}

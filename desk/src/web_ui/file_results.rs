@@ -1,0 +1,175 @@
+//! Renders stored file results: the list of files, and the result of each line in a file.
+
+use desk_engine::{FileInstructions, FileState, FileSummary, KeptUnder, LineResult, PastProblem};
+use maud::{Markup, html};
+use rest::HttpFailure;
+
+use super::components::{counted, number, sentence, written};
+use super::form::FormValues;
+use super::layout::Screen;
+use super::request::Visit;
+use crate::http::results;
+
+const ROWS: usize = 100;
+
+pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Result<Screen, HttpFailure> {
+    let (store, path) = (&visit.desk.results, format!("/files/{id}"));
+    let file = store.file(&visit.sight(), results::known_id("file", &id)?).await?;
+    let (status, after) = (results::line_status(asked.get("status"))?, results::number("after", asked.get("after"))?);
+    let page = store.lines(&file, status, after.unwrap_or_default(), ROWS).await?;
+    let kept = results::kept_of(&visit.desk, &visit.sight(), &file, after.unwrap_or_default()).await?;
+    let link = |status: &str, after: u64| {
+        format!("{path}?{}", asked.with("status", status).with("after", &after.to_string()).query())
+    };
+    let body = html! {
+        #state .heading data-live { h1 { (name(&file)) " " (state(&file)) } }
+        section #summary .card data-live {
+            p .hint { "Sent by " (written(&file.sender)) ", " (stamp(&file.time)) " UTC" }
+            @if let Some(why) = &file.problem { .problem { p { (sentence(&why.detail)) } p .hint { "No lines were executed. " (code(why)) } } } @else {
+                dl .facts {
+                    div { dt { "Lines" } dd .figure { a href=(link("", 0)) { (number(file.lines)) } } }
+                    @for (status, count) in file.results.iter().rev() {
+                        div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { a href=(link(status, 0)) { (number(count)) } } }
+                    }
+                }
+            }
+            @if let Some(kept) = &kept { (present_states(kept)) }
+            @if file.state == FileState::Interrupted { p .wrong { "Processing was interrupted, and later lines may \
+                also have settled. Resubmit the file. No line settles twice." } }
+            @if file.is_cut { p .hint { "This file is too long to store in full, so its later lines are only \
+                counted. All of its failures are searchable." } }
+            .actions {
+                @if kept.as_ref().is_some_and(|kept| kept.approval.is_some()) {
+                    a #approve .button.primary href=(super::file_approval::path_of(&id)) { "Review for approval" }
+                }
+                @if file.has_answer() { a #answer .button href={ (path) "/answer" } download { "Download the response file" } }
+                @if file.results.contains_key("failed") { a href={ "/failures?state=any&file=" (id) } { "View failures" } }
+            }
+        }
+        #lines data-live {
+            @if !page.lines.is_empty() {
+                section .card {
+                    h2 { @match status { Some(status) => { "Lines with status “" (status) "”" }, None => "Results by line" } }
+                    (line_table(&page.lines))
+                    .pages {
+                        @if after.is_some_and(|after| after > 0) { a href=(link(status.unwrap_or_default(), 0)) { "← First" } }
+                        @if let Some(next) = page.next { a #older href=(link(status.unwrap_or_default(), next)) { "Next →" } }
+                    }
+                }
+            }
+        }
+    };
+    let title = file.name.clone().unwrap_or_else(|| "File".to_owned());
+    Ok(Screen::new(title, body).under("/files").live(file.state == FileState::Running))
+}
+
+pub(super) fn table(files: &[FileSummary]) -> Markup {
+    html! {
+        table .stacked.results {
+            thead { tr { th { "File" } th { "Results" } th { "Sent (UTC)" } th .right { "State" } } }
+            tbody { @for file in files {
+                tr {
+                    td { a href={ "/files/" (file.id) "?after=0" } { (name(file)) } }
+                    td {
+                        @if let Some(why) = &file.problem { (written(&why.detail)) }
+                        @for (index, (status, count)) in file.results.iter().rev().enumerate() { @if index > 0 { ", " } (counted(count, status, status)) }
+                    }
+                    td .hint { (stamp(&file.time)) " by " (written(&file.sender)) }
+                    td .right { (state(file)) }
+                }
+            } }
+        }
+    }
+}
+
+pub(super) fn present_states(kept: &FileInstructions) -> Markup {
+    html! {
+        @if !kept.states.is_empty() {
+            p #now {
+                "Current state of its instructions: "
+                @for (index, (state, count)) in kept.states.iter().enumerate() { @if index > 0 { ", " } (number(count)) " " (state.replace('_', " ")) }
+                "."
+            }
+        }
+    }
+}
+
+fn name(file: &FileSummary) -> Markup {
+    html! { @match &file.name { Some(name) => (written(name)), None => { "File " (file.id) } } }
+}
+
+fn state(file: &FileSummary) -> Markup {
+    let (class, text) = match file.state {
+        FileState::Running => ("open", "settling"),
+        FileState::Done if file.needs_attention => ("failed", "done, with failures"),
+        FileState::Done if file.is_kept && file.results.keys().any(|status| status != "settled") => ("", "queued"),
+        FileState::Done => ("settled", "done"),
+        FileState::Interrupted => ("failed", "interrupted"),
+        FileState::Refused => ("failed", "refused"),
+    };
+    html! { span class={ "badge " (class) } { (text) } }
+}
+
+pub(super) fn line_table(lines: &[LineResult]) -> Markup {
+    html! {
+        table .stacked.lines {
+            thead { tr { th { "Line" } th { "Reference" } th { "Interpretation" } th .right { "Result" } } }
+            tbody { @for line in lines { (row(line)) } }
+        }
+    }
+}
+
+fn row(line: &LineResult) -> Markup {
+    let reference = written(line.reference.as_deref().unwrap_or_default());
+    html! {
+        tr {
+            td .hint { (line.line) }
+            td { @match (&line.position, &line.instruction) {
+                (Some(position), _) => a href={ "/settlements/" (position) } { (reference) },
+                (None, Some(kept)) => a href=(instruction_path(kept)) { (reference) },
+                (None, None) => (reference),
+            } }
+            td {
+                bdi { (line.understood.as_deref().unwrap_or_default()) }
+                @for warning in &line.warnings { p .wrong { "Warning: " (written(warning)) } }
+                @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
+            }
+            td .right { span class={ "badge " (tone(&line.status)) } { (line.status) } }
+        }
+    }
+}
+
+fn instruction_path(kept: &KeptUnder) -> String {
+    let name = [("party", &kept.party), ("reference", &kept.reference)];
+    format!("/instruction?{}", serde_urlencoded::to_string(name).unwrap_or_default())
+}
+
+/// Returns the CSS class of a line status. Statuses that wait for another party or user are styled like an open
+/// proposal.
+fn tone(status: &str) -> &str {
+    match status {
+        "settled" | "failed" => status,
+        "expired" => "failed",
+        "open" | "unmatched" | "lacking funds" | "awaiting approval" => "open",
+        _ => "",
+    }
+}
+
+/// Renders an error's code and name as a link to its documentation.
+pub(super) fn code(problem: &PastProblem) -> Markup {
+    html! { a href={ "/v1/errors/" (problem.code) } { (problem.code) " " (problem.name) } }
+}
+
+/// Renders an RFC 3339 timestamp to the second.
+pub(super) fn stamp(time: &str) -> Markup {
+    html! { time datetime=(time) { (time.get(.."2026-01-01T00:00:00".len()).unwrap_or(time).replace('T', " ")) } }
+}
+
+/// Renders an amount such as `1000.50 USD`. Text in any other form is shown as the sender wrote it.
+pub(super) fn amount(text: &str) -> Markup {
+    let is_number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    match text.split_once(' ').filter(|(digits, _)| is_number(digits)) {
+        Some((digits, asset)) => html! { span .amount { (number(digits)) " " span .asset { (written(asset)) } } },
+        None => written(text),
+    }
+}

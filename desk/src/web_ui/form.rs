@@ -1,0 +1,197 @@
+//! Parses submitted form values, and renders fields with their values and validation errors.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{FromRequest, Request};
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use proto::Problem;
+use rest::HttpFailure;
+use serde::Deserialize;
+
+use super::components::{problem, sentence};
+use crate::desk::Desk;
+
+/// The largest form, in bytes. It has to hold a transaction in hexadecimal.
+const FORM_BYTES_MAX: usize = 1024 * 1024;
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(transparent)]
+pub(super) struct FormValues(BTreeMap<String, String>);
+
+impl<S: Send + Sync> FromRequest<S> for FormValues {
+    type Rejection = HttpFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, HttpFailure> {
+        Ok(Self::read(request).await?)
+    }
+}
+
+impl FormValues {
+    pub(super) async fn read(request: Request) -> Result<Self, Problem> {
+        let unreadable = |why: String| Problem::bad_request("form", why);
+        let body = axum::body::to_bytes(request.into_body(), FORM_BYTES_MAX).await;
+        serde_urlencoded::from_bytes(&body.map_err(|fault| unreadable(fault.to_string()))?)
+            .map_err(|fault| unreadable(fault.to_string()))
+    }
+
+    /// Returns a field's trimmed value, or `None` if it is missing or empty.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    /// Returns the names and values of the non-empty fields.
+    pub(super) fn given(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.keys().filter_map(|name| Some((name.as_str(), self.get(name)?)))
+    }
+
+    /// Returns whether the field was submitted, even if empty.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// All names and values, as they were sent.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Joins a number field and an asset field into an amount, unless the number field already includes an asset.
+    pub(super) fn amount_text(&self, number: &str, asset: &str) -> Option<String> {
+        let number = self.get(number)?;
+        let asset = self.get(asset).filter(|_| !number.contains(char::is_alphabetic));
+        Some(asset.map_or_else(|| number.to_owned(), |asset| format!("{number} {asset}")))
+    }
+
+    pub(super) fn required(&self, name: &str) -> Result<&str, Problem> {
+        self.get(name).ok_or_else(|| Problem::bad_request(name, "is missing"))
+    }
+
+    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+        let mut values = self.0.clone();
+        values.insert(name.to_owned(), value.to_owned());
+        Self(values)
+    }
+
+    /// Encodes all fields, including empty fields, as a query string.
+    pub(super) fn whole_query(&self) -> String {
+        serde_urlencoded::to_string(&self.0).unwrap_or_default()
+    }
+
+    pub(super) fn query(&self) -> String {
+        let given: Vec<_> = self.0.iter().filter(|(_, value)| !value.is_empty()).collect();
+        serde_urlencoded::to_string(given).unwrap_or_default()
+    }
+}
+
+/// A form to render, with any submitted values and the error that they caused.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FilledForm {
+    pub(super) values: FormValues,
+    pub(super) failure: Option<HttpFailure>,
+}
+
+impl FilledForm {
+    pub(super) fn failed(values: FormValues, failure: HttpFailure) -> Self {
+        Self { values, failure: Some(failure) }
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        self.failure.as_ref().and_then(|failure| StatusCode::from_u16(failure.0.status).ok()).unwrap_or(StatusCode::OK)
+    }
+
+    /// Renders the form's error, unless it is already shown next to one of `fields`.
+    pub(super) fn failure_besides(&self, fields: &[&str]) -> Markup {
+        let is_shown = fields.iter().any(|field| self.error_of(field).is_some());
+        html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem(&failure.0)) } }
+    }
+
+    /// Renders a labelled text field. `list` is the id of its `datalist` of suggestions.
+    pub(super) fn field(&self, name: &str, label: &str, hint: &str, list: Option<&str>) -> Markup {
+        self.labelled(name, label, hint, &self.input(name, name, list))
+    }
+
+    /// Renders inputs for a number and an asset, named `NAME` and `NAME_asset`.
+    pub(super) fn amount(&self, name: &str, label: &str) -> Markup {
+        let (asset, is_invalid) = (format!("{name}_asset"), self.error_of(name).is_some());
+        let inputs = html! {
+            .pair {
+                input id=(name) name=(name) value=[self.values.get(name)] inputmode="decimal" placeholder="0.00" autocomplete="off"
+                    required autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] aria-describedby={ (name) "-hint" };
+                input id=(asset) name=(asset) value=[self.values.get(&asset)] list="assets" placeholder="Asset" autocomplete="off"
+                    required aria-label={ (label) ": asset" };
+            }
+        };
+        self.labelled(name, label, "", &inputs)
+    }
+
+    pub(super) fn date(&self, name: &str, label: &str, hint: &str) -> Markup {
+        let input = html! {
+            input type="date" id=(name) name=(name) value=[self.values.get(name)]
+                aria-invalid=[self.error_of(name).map(|_| "true")] aria-describedby={ (name) "-hint" };
+        };
+        self.labelled(name, label, hint, &input)
+    }
+
+    /// A field for several lines.
+    pub(super) fn lines(&self, name: &str, label: &str, hint: &str) -> Markup {
+        let area = html! {
+            textarea id=(name) name=(name) rows="3" spellcheck="false" aria-invalid=[self.error_of(name).map(|_| "true")]
+                aria-describedby={ (name) "-hint" } { (self.values.get(name).unwrap_or_default()) }
+        };
+        self.labelled(name, label, hint, &area)
+    }
+
+    /// Renders a drop-down list from `(value, label)` pairs.
+    pub(super) fn choice(&self, name: &str, label: &str, options: &[(String, String)]) -> Markup {
+        let select = html! {
+            select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
+                @for (value, text) in options { option value=(value) selected[self.values.get(name) == Some(value)] { (text) } }
+            }
+        };
+        self.labelled(name, label, "", &select)
+    }
+
+    /// A text field whose id differs from its name, because the screen has that name twice.
+    pub(super) fn field_as(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
+        html! { .field { label for=(id) { (label) } (self.input(id, name, None)) (self.hint(id, name, hint)) } }
+    }
+
+    fn input(&self, id: &str, name: &str, list: Option<&str>) -> Markup {
+        let is_invalid = self.error_of(name).is_some();
+        html! {
+            input id=(id) name=(name) value=[self.values.get(name)] list=[list] autocomplete="off" autocapitalize="off" spellcheck="false"
+                autofocus[is_invalid] aria-invalid=[is_invalid.then_some("true")] aria-describedby={ (id) "-hint" };
+        }
+    }
+
+    fn labelled(&self, name: &str, label: &str, hint: &str, control: &Markup) -> Markup {
+        html! { .field { label for=(name) { (label) } (control) (self.hint(name, name, hint)) } }
+    }
+
+    fn hint(&self, id: &str, name: &str, hint: &str) -> Markup {
+        html! {
+            @match self.error_of(name) {
+                Some(why) => p .wrong id={ (id) "-hint" } role="alert" { (why) },
+                None => p .hint id={ (id) "-hint" } { (hint) },
+            }
+        }
+    }
+
+    fn error_of(&self, name: &str) -> Option<String> {
+        let why = &self.failure.as_ref()?.0.violations.iter().find(|violation| violation.field == name)?.description;
+        Some(sentence(&if why.starts_with("is ") || why.starts_with("must ") {
+            format!("this {why}")
+        } else {
+            why.clone()
+        }))
+    }
+}
+
+/// Renders the `parties` and `assets` datalists for autocompletion.
+pub(super) fn suggestions(desk: &Desk, sight: &desk_engine::Sight) -> Markup {
+    let book = desk.engine.names().book();
+    html! {
+        datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option value=(name) {} } }
+        datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
+    }
+}

@@ -1,0 +1,222 @@
+//! The form for a new swap, payment or issue, and how every form becomes an instruction.
+
+use axum::response::{IntoResponse, Redirect, Response};
+use desk_engine::{Instruction, InstructionAction};
+use ledger::Party;
+use maud::{Markup, html};
+use proto::Problem;
+use proto::problem::codes;
+use rest::{HttpFailure, QueryParameters};
+use serde_json::{Map, Value};
+
+use super::components::{warnings, written};
+use super::form::{FilledForm, FormValues, suggestions};
+use super::layout::Screen;
+use super::request::{Visit, with_screen_timeout};
+use super::review::{Review, with_amounts};
+use super::signing;
+use crate::problems::http_failure;
+use crate::tokens::TokenRight;
+
+const ACTIONS: [(&str, &str); 3] = [("propose", "Swap"), ("pay", "Payment"), ("issue", "Issue")];
+const FIELDS: [&str; 6] = ["party", "counterparty", "deliver", "receive", "reference", "expires_in"];
+
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(values): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&visit)));
+    let values = values.with("expires_in", values.get("expires_in").unwrap_or("1h"));
+    Ok(answer(&visit, &FilledForm { values, failure: None }))
+}
+
+/// Generates a random reference. It is created with the form, so that submitting the form twice settles only once.
+pub(super) fn new_reference(visit: &Visit) -> String {
+    format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24)
+}
+
+pub(super) async fn send(visit: Visit, values: FormValues) -> Response {
+    carry_out(&visit, &values).await.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
+}
+
+pub(super) async fn review(visit: Visit, values: FormValues) -> Response {
+    let reviewed = ask(&visit, &values, "/new", &format!("/new?{}", values.query())).await;
+    reviewed.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
+}
+
+/// Shows a preview of the instruction, with a confirmation button that posts to the route `action`.
+pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: &str) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let instruction = instruction(values)?;
+    if is_signed_elsewhere(visit, &instruction)? {
+        // The signing screen also serves as the review.
+        return carry_out(visit, values).await;
+    }
+    let (button, consequence) = match instruction.action {
+        InstructionAction::Pay => ("Pay", "This is final: a payment cannot be reversed."),
+        InstructionAction::Issue => ("Issue", "This is final, and adds to the asset's supply."),
+        InstructionAction::Swap => {
+            ("Swap now", "This is final: the desk signs for both parties, and both legs settle atomically.")
+        }
+        InstructionAction::Accept => ("Accept", "This is final: all legs settle atomically."),
+        InstructionAction::Propose => (
+            "Propose",
+            "This locks the funds that the party delivers. The proposal can be withdrawn until the \
+                counterparty accepts.",
+        ),
+        InstructionAction::Reject => ("Reject", "Nothing settles, and the locked funds return to the proposer."),
+        InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds are released."),
+    };
+    let check = async {
+        let mut dry_run = visit.desk.engine.dry_runs().begin(visit.by.clone());
+        dry_run.check(0, instruction.clone()).await.answer().await.map_err(http_failure)
+    };
+    let would = with_screen_timeout(check).await?;
+    let words = html! {
+        (warnings(&would.warnings))
+        p .lead { (with_amounts(&would.understood)) "." }
+        dl .facts {
+            @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (written(reference)) } } }
+            @if let Some(time) = &instruction.expires_in { div { dt { "Expires in" } dd { (written(time)) } } }
+        }
+    };
+    let (button, consequence) =
+        if would.repeats { ("View the settlement", "Nothing will change.") } else { (button, consequence) };
+    Ok(Review { words, consequence, button, action, back, section: "/blotter" }.answer(visit, values))
+}
+
+fn is_signed_elsewhere(visit: &Visit, instruction: &Instruction) -> Result<bool, Problem> {
+    let names = visit.desk.engine.names();
+    let party = names.party("party", &instruction.party)?;
+    Ok(!names.is_own(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
+}
+
+/// Executes the instruction and redirects to its settlement, or shows the signing screen if the desk does not hold the
+/// key.
+pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let (desk, instruction) = (&visit.desk, instruction(values)?);
+    if is_signed_elsewhere(visit, &instruction)? {
+        let prepared = Box::pin(desk.engine.signing().prepare(&*visit.by, &instruction)).await.map_err(http_failure)?;
+        return signing::ask_instruction(visit, &prepared).await;
+    }
+    let settlement = desk.engine.settler().settle(visit.by.clone(), 0, instruction).await.map_err(http_failure)?;
+    let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::ReaderPosition::place) {
+        Some(place) => !desk.engine.journal().history_of(place).await.is_ok_and(|events| events.is_empty()),
+        None => true,
+    };
+    // A repeated settlement that is not in the journal has no screen, so redirect to a blotter search.
+    let search = FormValues::default().with("party", values.required("party")?);
+    let search = search.with("reference", values.get("reference").unwrap_or_default());
+    let path = if is_in_journal {
+        format!("/settlements/{}", settlement.position)
+    } else {
+        format!("/blotter?{}", search.query())
+    };
+    Ok(Redirect::to(&path).into_response())
+}
+
+pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
+    let mut fields = Map::new();
+    values.required("party")?;
+    for name in FIELDS.into_iter().chain(["action", "terms"]) {
+        // Proposals and swaps share a form, but only proposals expire.
+        let is_unused = name == "expires_in" && values.get("action") == Some("swap");
+        let Some(value) = values.get(name).filter(|_| !is_unused) else { continue };
+        let value =
+            values.get(&format!("{name}_asset")).map_or_else(|| value.to_owned(), |asset| format!("{value} {asset}"));
+        fields.insert(name.to_owned(), value.into());
+    }
+    serde_json::from_value(Value::Object(fields)).map_err(|fault| Problem::bad_request("action", fault.to_string()))
+}
+
+/// Returns the name and label of each party that the user may act for.
+pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
+    let permitted = visit.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
+        visit.by.token.may_act_for(party).is_ok() && !visit.desk.engine.names().is_key_missing(party)
+    });
+    let named = permitted.map(|(name, party)| match visit.desk.engine.names().is_own(&party) {
+        true => (name.clone(), name),
+        false => (name.clone(), format!("{name} (signs in a browser)")),
+    });
+    named.collect()
+}
+
+/// Renders the switch between the immediate and queued settlement forms.
+pub(super) fn when_choice(keeps: bool) -> Markup {
+    html! {
+        nav .switch aria-label="Settlement mode" {
+            a href="/new" aria-current=[(!keeps).then_some("page")] { "Immediate" }
+            a href="/instructions/new" aria-current=[keeps.then_some("page")] { "Queued" }
+        }
+    }
+}
+
+/// Returns a link that queues the same instruction, if it was refused for insufficient funds or a missing approval.
+fn keep_instead(form: &FilledForm) -> Option<String> {
+    let failure = &form.failure.as_ref()?.0;
+    let action = match form.values.get("action")? {
+        "propose" => "trade",
+        action @ ("pay" | "issue" | "swap") => action,
+        _ => return None,
+    };
+    let values = form.values.with("action", action).with("expires_in", "").with("terms", "");
+    let may_help = failure.code == codes::INSUFFICIENT || failure.is_about(desk_engine::APPROVAL_RESOURCE);
+    may_help.then(|| format!("/instructions/new?{}", values.query()))
+}
+
+fn answer(visit: &Visit, form: &FilledForm) -> Response {
+    let known = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
+    let ((action, _), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
+    let (is_swap, is_issue) = (action == "propose", action == "issue");
+    let names = visit.desk.engine.names();
+    let is_signed_here = |party: &Party| names.is_own(party) && visit.by.token.may_act_for(party).is_ok();
+    let has_two_keys = names.followed_by_name().into_values().filter(is_signed_here).nth(1).is_some();
+    let body = html! {
+        form .card.narrow method="post" action="/new/review" {
+            .heading { h1 { "New settlement" } (when_choice(false)) }
+            nav .tabs aria-label="Settlement type" {
+                @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
+            }
+            @if actors.is_empty() {
+                p .empty { "You cannot act for any party yet. " a href="/parties" { "Add a party" } " first." }
+            } @else {
+                (form.failure_besides(&FIELDS))
+                @if let Some(path) = keep_instead(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
+                @if !is_swap { input type="hidden" name="action" value=(action); }
+                .two {
+                    (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
+                    // a field that may stay empty comes first, so that Enter after the amount does not skip it
+                    @if is_issue {
+                        (form.field("counterparty", "To", "Leave empty to credit the issuer.", Some("parties")))
+                        (form.amount("deliver", "Issues"))
+                    } @else {
+                        (form.amount("deliver", "Delivers"))
+                        (form.field("counterparty", if is_swap { "Counterparty" } else { "To" }, "A name or an address.", Some("parties")))
+                    }
+                    @if is_swap { (form.amount("receive", "Delivers in return")) }
+                    (form.field("reference", "Reference", "Your id for this settlement, visible to the counterparty. A reference settles only once.", None))
+                    @if is_swap { (form.field("expires_in", "Expires in", "For example, 90s, 15min or 2h.", None)) }
+                }
+                .actions {
+                    @if is_swap {
+                        button .primary name="action" value="propose" { "Propose…" }
+                        span .hint { "Locks the party's funds until the counterparty responds." }
+                    } @else {
+                        button .primary { @if is_issue { "Issue…" } @else { "Pay…" } }
+                        span .hint { "You can review the details before confirming." }
+                    }
+                }
+                @if is_swap && has_two_keys {
+                    .actions {
+                        button #swap name="action" value="swap" { "Swap now…" }
+                        span .hint { "Requires both parties' keys at this desk." }
+                    }
+                }
+                (suggestions(&visit.desk, &visit.sight()))
+            }
+        }
+    };
+    visit.answer(form.status(), &Screen::new("New settlement", body).under("/blotter"))
+}

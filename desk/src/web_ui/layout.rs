@@ -1,0 +1,127 @@
+//! The layout shared by all screens, and the error screen.
+
+use maud::{DOCTYPE, Markup, html};
+use rest::HttpFailure;
+
+use super::components::problem;
+use crate::desk::Desk;
+use crate::tokens::{AccessToken, TokenRight};
+
+/// The maximum number of signing policy banners, since more would hide the content. `GET /v1/parties` returns all
+/// warnings.
+const POLICY_WARNINGS_MAX: usize = 5;
+
+const SECTIONS: [(&str, &str); 7] = [
+    ("/", "Today"),
+    ("/instructions", "Instructions"),
+    ("/blotter", "Blotter"),
+    ("/files", "Files"),
+    ("/statements", "Statements"),
+    ("/parties", "Parties"),
+    ("/ledger", "Ledger"),
+];
+
+#[derive(Debug)]
+pub(super) struct Screen {
+    title: String,
+    /// The path of the navigation section that the screen belongs to.
+    section: &'static str,
+    body: Markup,
+    /// Whether the screen can still change, so that the browser should subscribe to updates.
+    pub(super) is_live: bool,
+}
+
+impl Screen {
+    pub(super) fn new(title: impl Into<String>, body: Markup) -> Self {
+        Self { title: title.into(), section: "", body, is_live: false }
+    }
+
+    pub(super) fn under(self, section: &'static str) -> Self {
+        Self { section, ..self }
+    }
+
+    pub(super) fn live(self, is_live: bool) -> Self {
+        Self { is_live, ..self }
+    }
+}
+
+pub(super) fn failure(failure: &HttpFailure) -> Screen {
+    let body = html! {
+        .card.narrow #failure data-live {
+            h1 { (failure.0.title.trim_end_matches('.')) }
+            (problem(&failure.0))
+            p { a href="/" { "Back to Today" } }
+        }
+    };
+    Screen::new(failure.0.name, body).live(failure.0.status >= 500 && !failure.0.is_unknown())
+}
+
+pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (client::visible_text(&screen.title)) " · Seriatim" }
+                link rel="icon" href="/page/icon.svg";
+                link rel="stylesheet" href="/page/page.css";
+                script type="module" src="/page/page.js" {}
+            }
+            body {
+                a .skip href="#main" { "Skip to the content" }
+                header {
+                    a .brand href="/" { img src="/page/icon.svg" alt="" width="22" height="22"; "Seriatim" }
+                    @if let Some(token) = token {
+                        nav aria-label="Sections" {
+                            @for (path, name) in SECTIONS.into_iter().chain(token.may(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
+                                a href=(path) aria-current=[(path == screen.section).then_some("page")] { (name) }
+                            }
+                            a href="/docs/" { "API" }
+                        }
+                        form .who method="post" action="/sign-out" { span { (token.name) } button .quiet { "Sign out" } }
+                    }
+                }
+                p #cut-off .banner role="status" hidden { "The desk is not responding. This page may be out of date." }
+                @match token {
+                    Some(token) => (main(desk, token, screen)),
+                    None => main #main { (screen.body) },
+                }
+            }
+        }
+    }
+}
+
+fn silent_nodes(nodes: &[u64]) -> Markup {
+    let numbers = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    html! {
+        @if !nodes.is_empty() {
+            p #silent .banner {
+                @if nodes.len() == 1 { "Node " (numbers) " is not responding." } @else { "Nodes " (numbers) " are not responding." }
+                " Notify the ledger's operator. For details, see " a href="/ledger" { "Ledger" } "."
+            }
+        }
+    }
+}
+
+/// Renders the `<main>` element, which is the part of a screen that updates replace.
+pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
+    html! {
+        main #main data-updates[screen.is_live] {
+            #trouble data-live role="status" {
+                @if let Some(why) = desk.engine.why_not_ready() { p .banner { "This page may be out of date: " (why) "." } }
+                (silent_nodes(&desk.nodes.silent()))
+                @if let Some(why) = desk.engine.reader().lacking_passes(&token.sight()) {
+                    p .banner { bdi { (super::components::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
+                }
+                @for warning in desk.policies.warnings(|party| token.sight().includes(party)).iter().take(POLICY_WARNINGS_MAX) {
+                    p .banner { bdi { (super::components::sentence(warning)) } }
+                }
+                @if !token.is_confined && !desk.engine.names().warnings().is_empty() {
+                    p .banner { "A key is missing, or a party name or asset symbol has been reassigned. See " a href="/parties" { "Parties" } "." }
+                }
+            }
+            (screen.body)
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The Ledger screen, which shows nodes, throughput, latency, prover progress and transaction conflicts.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::response::Response;
+use client::{Cluster, Consistency, NodeProbe};
+use desk_engine::{PULSE_SECONDS, PulseSecond};
+use futures::FutureExt;
+use maud::{Markup, html};
+use proto::convert::ProofStatus;
+use rest::HttpFailure;
+
+use super::components::{counted, missing, number, short};
+use super::contention::heat_map;
+use super::layout::Screen;
+use super::request::{Visit, with_part_timeout};
+
+/// The seconds over which the present rate is averaged.
+const PRESENT_SECONDS: u8 = 5;
+/// The height of a chart, in SVG user units.
+const CHART_HEIGHT: u64 = 100;
+
+pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
+    visit.show(|visit| render(visit).boxed()).await
+}
+
+async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
+    let (desk, client) = (&visit.desk, visit.desk.engine.client());
+    let sight = visit.sight();
+    let (operations, cluster, probes, proofs, races) = tokio::join!(
+        Box::pin(super::cluster::sections(&visit)),
+        with_part_timeout(client.fetch_cluster()),
+        client.probe_nodes(),
+        with_part_timeout(client.proof_status(Consistency::Local)),
+        with_part_timeout(desk.races.lost(&sight)),
+    );
+    let cluster = match cluster {
+        Ok(cluster) => cluster,
+        Err(_silent) => Cluster::clone(&*client.cluster().await?),
+    };
+    let (endpoints, probes): (_, Vec<NodeProbe>) = (probes.len(), probes.into_iter().flatten().collect());
+    let (newest, seconds) = (desk.engine.follower().reached(), desk.engine.pulse().until(client.now()));
+    let body = html! {
+        .heading {
+            h1 { "Ledger " bdi .name { (cluster.name) } }
+            form .filters action="/batches" {
+                input name="number" inputmode="numeric" placeholder="Batch number" aria-label="Batch number";
+                button { "Show the batch" }
+            }
+        }
+        #pulse .tiles.several data-live {
+            // The settlement count covers all of the desk's parties, so hide it from party-scoped tokens.
+            @if !sight.is_confined() { section #settled .card { (settlements(&seconds, desk.engine.pulse().settlements())) } }
+            section .card { (rate(&seconds, desk.engine.pulse().size().get(), !sight.is_confined())) }
+            section .card { (latency(&seconds)) }
+        }
+        .tiles {
+            section #nodes .card data-live { h2 { "Nodes" } (nodes(&cluster, &probes, endpoints)) }
+            section #provers .card data-live {
+                h2 { "Provers" }
+                @match &proofs { Ok(proofs) => (provers(proofs, newest, !sight.is_confined())), Err(why) => (missing(why)) }
+            }
+        }
+        (operations)
+        section #races .card data-live {
+            h2 { "Conflicts" }
+            @match &races { Ok(races) => (heat_map(desk, races)), Err(why) => (missing(why)) }
+        }
+    };
+    Ok(Screen::new("Ledger", body).under("/ledger").live(true))
+}
+
+fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
+    let leads = |node: u64| probes.iter().filter(|probe| probe.leader == Some(node)).count() * 2 > probes.len();
+    let silence = if endpoints < cluster.members.len() {
+        "not responding, or not among the desk's endpoints"
+    } else {
+        "not responding"
+    };
+    html! {
+        table {
+            thead { tr { th { "Node" } th { "State" } th .right { "Batch" } th .right { "Response time" } } }
+            tbody {
+                @for member in &cluster.members {
+                    tr data-node=(member.node) {
+                        td { (member.node) " " span .hint.address { (member.address) } }
+                        @match probes.iter().find(|probe| probe.node == member.node) {
+                            Some(probe) => {
+                                td {
+                                    @if probe.leader.is_none() { span .badge.open { "no leader" } }
+                                    @else if probe.leader == Some(member.node) && leads(member.node) { span .badge.settled { "leader" } }
+                                    @else { span .badge { @if member.voter { "follower" } @else { "learner" } } }
+                                }
+                                td .right { (number(probe.batch)) }
+                                td .right { (milliseconds(probe.round_trip)) " ms" }
+                            },
+                            None => td colspan="3" { span .badge.rejected { (silence) } },
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn provers(status: &ProofStatus, newest: u64, with_words: bool) -> Markup {
+    html! {
+        @if status.provers.is_empty() { p .empty { "This ledger has no prover." } }
+        @for prover in &status.provers {
+            .prover {
+                .heading {
+                    span { (short(prover.key)) " has reached " a href={ "/batches/" (prover.last_batch.max(1)) } { "batch " (number(prover.last_batch)) } }
+                    @match newest.saturating_sub(prover.last_batch) {
+                        0 => span .badge.settled { "up to date" },
+                        behind => span .badge { (number(behind)) " behind" },
+                    }
+                }
+                progress max=(newest.max(1)) value=(prover.last_batch) aria-label="Prover progress" {}
+                p .hint { (counted(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " inconclusive" }
+                @if let Some((batch, why)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) @if with_words { ": " (why) } } }
+            }
+        }
+    }
+}
+
+fn settlements(seconds: &[PulseSecond], total: u64) -> Markup {
+    let counts: Vec<u64> = seconds.iter().map(|second| second.settlements).collect();
+    let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
+    let peak = counts.iter().copied().max().unwrap_or_default();
+    html! {
+        h2 { "Settlements" }
+        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " per second, " (number(total)) " since the desk started" } }
+        (chart(&[("strong", &counts)], "Settlements per second"))
+        p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
+        p .hint { "Payments, issues and swaps of this desk's parties." }
+    }
+}
+
+fn rate(seconds: &[PulseSecond], size: u64, with_instructions: bool) -> Markup {
+    let counts: Vec<u64> = seconds.iter().map(|second| second.transactions).collect();
+    let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
+    let instructions: usize = seconds.iter().rev().take(PRESENT_SECONDS.into()).map(|second| second.instructions).sum();
+    let peak = counts.iter().copied().max().unwrap_or_default();
+    html! {
+        h2 { "Transactions" }
+        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " per second, " (number(size)) " in total" } }
+        (chart(&[("strong", &counts)], "Transactions per second"))
+        p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
+        p .hint {
+            "Across the whole ledger. A transaction can contain many settlements."
+            @if with_instructions { " This desk processes " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " per second." }
+        }
+    }
+}
+
+fn latency(seconds: &[PulseSecond]) -> Markup {
+    let series = |percent| -> Vec<u64> {
+        let micros =
+            |second: &PulseSecond| percentile(second.latencies.clone(), percent).unwrap_or_default().as_micros();
+        seconds.iter().map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT)).collect()
+    };
+    let (medians, tails) = (series(50), series(99));
+    let last = seconds.iter().rev().filter(|second| !second.latencies.is_empty()).take(PRESENT_SECONDS.into());
+    let median = percentile(last.flat_map(|second| second.latencies.iter().copied()).collect(), 50);
+    let peak = Duration::from_micros(tails.iter().copied().max().unwrap_or_default());
+    html! {
+        h2 { "Latency" }
+        @match median {
+            Some(median) => p .figure { (milliseconds(median)) span { " ms, recent median" } },
+            None => p .figure { "–" span { " no instructions in the last two minutes" } },
+        }
+        (chart(&[("pale", &tails), ("strong", &medians)], "Median and 99th percentile in each second"))
+        p .axis { span { "2 min ago" } span { "peak " (milliseconds(peak)) " ms" } span { "now" } }
+        p .hint { "Time from when this desk starts an instruction until it is final. Pale bars show the 99th percentile." }
+    }
+}
+
+fn percentile(mut samples: Vec<Duration>, percent: usize) -> Option<Duration> {
+    samples.sort_unstable();
+    samples.get(samples.len() * percent / 100).copied()
+}
+
+fn milliseconds(time: Duration) -> Markup {
+    number(format!("{:.*}", usize::from(time.as_millis() < 100), time.as_secs_f64() * 1_000.0))
+}
+
+/// Draws a bar chart with one bar per second. All series share a scale.
+fn chart(series: &[(&str, &[u64])], label: &str) -> Markup {
+    let peak = series.iter().flat_map(|(_, values)| values.iter().copied()).max().unwrap_or_default().max(1);
+    let bars = |values: &[u64]| {
+        values.iter().enumerate().filter(|(_, value)| **value > 0).fold(String::new(), |mut path, (second, value)| {
+            let height = (value.saturating_mul(CHART_HEIGHT) / peak).max(2);
+            write!(path, "M{second} {CHART_HEIGHT}v-{height}h.75v{height}z").expect("writing to memory cannot fail");
+            path
+        })
+    };
+    html! {
+        svg .chart viewBox={ "0 0 " (PULSE_SECONDS) " " (CHART_HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
+            @for (class, values) in series { path class=(class) d=(bars(values)) {} }
+        }
+    }
+}

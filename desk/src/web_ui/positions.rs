@@ -1,0 +1,78 @@
+//! Renders the free and locked balances of the desk's parties, with the expiry of each lock.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use desk_engine::{KnownSums, Sight};
+use futures::future::try_join_all;
+use ledger::Party;
+use maud::{Markup, html};
+use proto::Problem;
+
+use super::components::{amount_markup, counted, missing, party_markup, time};
+use super::request::with_part_timeout;
+use crate::desk::Desk;
+
+/// The maximum number of parties shown when no party is selected.
+const PARTIES_MAX: usize = 6;
+const ASSETS_MAX: usize = 20;
+
+pub(super) async fn positions(desk: &Arc<Desk>, sight: &Sight, chosen: Option<Party>) -> Markup {
+    let chosen = chosen.filter(|party| sight.includes(party));
+    let mut all: Vec<Party> =
+        chosen.map_or_else(|| desk.engine.names().followed_by_name().into_values().collect(), |party| vec![party]);
+    all.retain(|party| sight.includes(party));
+    let shown = with_part_timeout(try_join_all(all.iter().take(PARTIES_MAX).map(|party| of_party(desk, party)))).await;
+    html! {
+        h2 { "Positions" }
+        @match shown {
+            Ok(parties) if parties.is_empty() => p .hint { "The desk has no parties yet." },
+            Ok(parties) => { @for party in parties { (party) } },
+            Err(why) => (missing(&why)),
+        }
+        @if all.len() > PARTIES_MAX { p .hint { "Filter by party to see the remaining " (counted(all.len() - PARTIES_MAX, "party", "parties")) "." } }
+    }
+}
+
+async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
+    if desk.engine.names().expect_readable(party).is_err() {
+        return Ok(
+            html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Private: the desk has no read credential." } } },
+        );
+    }
+    let (assets, as_of) = match desk.engine.holdings().known_sums(party).await? {
+        KnownSums::Current(assets) => (assets, None),
+        KnownSums::AsOf(assets, time) => (assets, Some(time)),
+        KnownSums::Counting => {
+            return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Calculating balances…" } } });
+        }
+    };
+    // assets in the address book are preferred, so that unsolicited ones cannot displace them
+    let named: BTreeSet<_> = desk.engine.names().book().assets().collect();
+    let mut shown: Vec<_> = assets.keys().copied().collect();
+    shown.sort_by_key(|asset| !named.contains(asset));
+    let shown: BTreeSet<_> = shown.into_iter().take(ASSETS_MAX).collect();
+    let decimals = desk.engine.assets().decimals(shown.clone()).await?;
+    let now = desk.engine.client().now();
+    Ok(html! {
+        .holder {
+            h3 { (party_markup(desk, party)) }
+            ul .held {
+                @for (asset, held) in assets.iter().filter(|(asset, _)| shown.contains(*asset)) {
+                    li {
+                        (amount_markup(desk, &decimals, asset, held.free))
+                        @if let Some((first, last)) = held.until {
+                            span .locked {
+                                (amount_markup(desk, &decimals, asset, held.locked)) " locked" br; "until " (time(first, now))
+                                @if last != first { " to " (time(last, now)) }
+                            }
+                        }
+                    }
+                }
+                @if assets.is_empty() { li .hint { "nothing" } }
+                @if assets.len() > ASSETS_MAX { li .hint { "and " (counted(assets.len() - ASSETS_MAX, "more asset", "more assets")) } }
+                @if let Some(as_of) = as_of { li .hint { "as of " (time(as_of, now)) } }
+            }
+        }
+    })
+}

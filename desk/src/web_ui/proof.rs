@@ -1,0 +1,267 @@
+//! Verifies a settlement's receipts and attestations for display, and serves them as a proof file for offline
+//! verification.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use client::trust::{TrustFile, TrustedProvers};
+use client::{Consistency, InvalidProof, ProvedTransaction, TransactionProof, TrustedNodes};
+use desk_engine::SettlementRecord;
+use ledger::policy::SignedPolicyStatement;
+use ledger::receipt::ReceiptFault;
+use ledger::{Body, EventKind, Party, TransactionId};
+use maud::{Markup, html};
+use proto::{Problem, ProblemKind};
+use rest::{HttpFailure, PathParameter, parsed};
+
+use super::components::{counted, file_stem, missing, number, path_of, sentence, short};
+use super::request::Visit;
+use crate::desk::Desk;
+
+/// The proofs of a settlement's transactions, checked against the desk's trust file, or else against the keys that the ledger names.
+#[derive(Debug)]
+pub(super) struct CheckedProofs {
+    source: KeySource,
+    transactions: Vec<CheckedTransaction>,
+    /// The events whose proofs were pruned before the desk had them.
+    missed: Vec<SettlementRecord>,
+}
+
+#[derive(Debug)]
+enum KeySource {
+    Trusted(Arc<TrustFile>),
+    Named { nodes: TrustedNodes, provers: TrustedProvers },
+}
+
+#[derive(Debug)]
+struct CheckedTransaction {
+    proof: TransactionProof,
+    proved: Result<ProvedTransaction, InvalidProof>,
+    /// The number of trusted node keys that may sign the receipt's head.
+    nodes: usize,
+    provers: TrustedProvers,
+}
+
+impl KeySource {
+    async fn of(desk: &Desk) -> Result<Self, Problem> {
+        if let Some(trust) = desk.trust.get() {
+            return Ok(Self::Trusted(trust.file()));
+        }
+        let client = desk.engine.client();
+        let (cluster, status) = tokio::try_join!(client.fetch_cluster(), client.proof_status(Consistency::Local))?;
+        let keys: Vec<Party> =
+            cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
+        let required = usize::from(status.required).max(1).min(status.provers.len());
+        Ok(Self::Named {
+            nodes: TrustedNodes { cluster: cluster.identity.cluster, required: keys.len() / 2 + 1, keys },
+            provers: TrustedProvers::new(status.provers.iter().map(|prover| prover.key), required),
+        })
+    }
+
+    fn check(
+        &self,
+        proof: TransactionProof,
+        statements: &[SignedPolicyStatement],
+    ) -> Result<CheckedTransaction, Problem> {
+        let (nodes, provers) = match self {
+            Self::Named { nodes, provers } => (nodes.clone(), provers.clone()),
+            Self::Trusted(file) => {
+                let (trust, signed) = (file.trust(), &proof.receipt.head);
+                let attestations: Vec<_> = proof.attestations.iter().map(|(attestation, _)| attestation).collect();
+                let refused = |fault| {
+                    Problem::new(
+                        ProblemKind::NotFound,
+                        format!("the proof cannot be verified against the trust file: {fault}"),
+                    )
+                };
+                (trust.nodes_for(signed).map_err(refused)?, trust.provers_for(&signed.head, &attestations))
+            }
+        };
+        let proved = proof.verify_with_policies(&nodes, &provers.keys, statements);
+        Ok(CheckedTransaction { proved, proof, nodes: nodes.keys.len(), provers })
+    }
+
+    /// Returns the `--trust` flag for the suggested `seriatim verify` command.
+    fn flags(&self) -> String {
+        match self {
+            Self::Trusted(file) => {
+                format!("--trust {}", quoted(&file.path().file_name().unwrap_or_default().to_string_lossy()))
+            }
+            Self::Named { .. } => "--trust trust.toml".to_owned(),
+        }
+    }
+
+    fn hint(&self) -> String {
+        match self {
+            Self::Trusted(file) => format!(
+                "The desk verified this proof against its trust file (fingerprint {}). Create your own trust file \
+                 with `seriatim trust init`.",
+                file.trust().fingerprint()
+            ),
+            Self::Named { .. } => {
+                "The desk verified this proof against the keys that the ledger reports. Create your own trust file \
+                 with `seriatim trust init`."
+                    .to_owned()
+            }
+        }
+    }
+}
+
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+impl CheckedProofs {
+    pub(super) async fn of(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
+        let (source, proofs) = tokio::try_join!(KeySource::of(desk), desk.engine.proofs().of_settlement(events))?;
+        let transactions = proofs
+            .transactions
+            .into_iter()
+            .map(|proof| source.check(proof, &proofs.statements))
+            .collect::<Result<_, _>>()?;
+        Ok(Self { source, transactions, missed: proofs.missed })
+    }
+
+    pub(super) fn body_of(&self, id: &TransactionId) -> Option<&Body> {
+        let mut proved = self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok());
+        proved.find(|proved| proved.transaction.id() == *id).map(|proved| &proved.transaction.transaction().body)
+    }
+
+    /// Returns whether every transaction has enough node signatures and prover attestations.
+    pub(super) fn are_complete(&self) -> bool {
+        self.transactions
+            .iter()
+            .all(|it| it.proved.as_ref().is_ok_and(|proved| proved.provers.len() >= it.provers.required))
+    }
+
+    /// Counts the other settlements that the proof's transactions disclose, and how many of them involve third parties.
+    fn disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
+        let proved =
+            self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok().zip(Some(&checked.proof)));
+        let events = proved.flat_map(|(proved, proof)| proof.receipt.record.events(&proved.transaction));
+        let (mut others, mut seen) = (Vec::new(), BTreeSet::new());
+        for event in events {
+            let is_own = match event.terms {
+                Some(terms) => Some(terms) == record.terms || !seen.insert(terms),
+                None => record.references.iter().any(|(party, reference, _)| event.has_reference(party, reference)),
+            };
+            others.extend(
+                (!is_own).then(|| event.legs.is_empty() || event.parties().any(|party| !record.involves(&party))),
+            );
+        }
+        (others.len(), others.into_iter().filter(|has_third_party| *has_third_party).count())
+    }
+
+    fn command(&self, record: &SettlementRecord) -> String {
+        let is_in_proof = |kind: &EventKind| self.missed.iter().all(|missed| missed.event != *kind);
+        let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
+        // The command also accepts the normalised reference, and text copied from the web UI should have no invisible
+        // characters.
+        let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
+        let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
+        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.flags())
+    }
+}
+
+/// Returns whether a failure to fetch the proofs may go away on a retry.
+pub(super) fn is_temporary(why: &Problem) -> bool {
+    !matches!(why.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound | ProblemKind::Unsupported)
+}
+
+pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, Problem>) -> Markup {
+    let proofs = match proofs {
+        Ok(proofs) => proofs,
+        Err(why) => return missing(why),
+    };
+    html! {
+        @for missed in &proofs.missed {
+            h3 { "Transaction " (short(missed.transaction)) }
+            p .empty { "The ledger pruned this transaction before the desk had fetched its proof. The proof below is \
+                valid without it." }
+        }
+        @for checked in &proofs.transactions {
+            h3 { "Transaction " (short(checked.proof.receipt.record.transaction)) }
+            ul .checks {
+                @match &checked.proved {
+                    Ok(proved) => (checks(checked, proved)),
+                    Err(invalid) if has_other_signers(invalid) => li .waiting {
+                        (sentence(&invalid.to_string())) " If nodes or their keys have changed since, verify the \
+                            proof offline with the keys that were in use at the time."
+                    },
+                    Err(invalid) => li .failed { (sentence(&invalid.to_string())) },
+                }
+            }
+        }
+        @if proofs.transactions.iter().all(|checked| checked.proved.as_ref().err().is_none_or(has_other_signers)) {
+            .actions {
+                a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
+                span .hint { @if proofs.are_complete() { "Anyone can verify this file offline." } @else { "So far, the file contains only the receipts." } }
+            }
+            @if let (others @ 1.., of_third_parties) = proofs.disclosed(record) {
+                p #disclosed .hint[of_third_parties == 0] .wrong[of_third_parties > 0] {
+                    "The file also discloses " (counted(others, "other settlement", "other settlements"))
+                    @if of_third_parties > 0 { ", " (number(of_third_parties)) " with other parties." } @else { " between the same parties." }
+                }
+            }
+            details #offline {
+                summary { "Verify offline" }
+                pre #command { (proofs.command(record)) }
+                p .hint { (proofs.source.hint()) }
+            }
+        }
+    }
+}
+
+/// Returns whether a proof has too few recognised signatures, which can happen if a stored proof predates the ledger's
+/// current keys.
+const fn has_other_signers(invalid: &InvalidProof) -> bool {
+    matches!(invalid, InvalidProof::Receipt(ReceiptFault::TooFewSignatures { .. }))
+}
+
+fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction, proved: &ProvedTransaction) -> Markup {
+    let receipt = &proof.receipt;
+    html! {
+        li .passed {
+            strong { "Receipt." } " The transaction is at position " (number(receipt.record.sequence)) " of the ledger's log, which "
+            (proved.signatures) " of " (counted(*nodes, "node", "nodes")) " signed."
+        }
+        @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| provers.keys.contains(&attestation.prover)) {
+            @let (findings, prover) = (&attestation.findings, short(attestation.prover));
+            @if proved.provers.contains(&attestation.prover) {
+                li .passed {
+                    strong { "Proved." } " Prover " (prover) " verified that the batch is equivalent to a serial execution ("
+                    (findings.versions.solver) ")."
+                    @if attestation.covers_signatures() { " It verified every signature." } @else { " It did not verify signatures." }
+                }
+            } @else {
+                li .failed { strong { "Not proved." } " Prover " (prover) " reports " (findings.verdict) }
+            }
+        }
+        @if provers.keys.is_empty() {
+            li .waiting { "This ledger has no prover." }
+        } @else if proved.provers.len() < provers.required {
+            li .waiting { "Waiting for " (counted(provers.required - proved.provers.len(), "prover", "provers")) "…" }
+        }
+    }
+}
+
+fn reference_of(record: &SettlementRecord) -> Option<&str> {
+    record.references.first().map(|(_, reference, _)| reference.as_str())
+}
+
+fn file_name(record: &SettlementRecord) -> String {
+    format!("{}.proof", file_stem(reference_of(record).unwrap_or_default()))
+}
+
+pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
+    let events = visit.desk.engine.reader().life_of(&visit.sight(), parsed("position", &position)?).await?;
+    let file = visit.desk.engine.proofs().file(&events).await?;
+    let name = file_name(events.last().expect("there is an event"));
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\"")),
+    ];
+    Ok((headers, file.to_json()).into_response())
+}

@@ -1,0 +1,215 @@
+//! The forms, review screens and handlers that hold, release, approve, amend and cancel queued instructions.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use desk_engine::{Amendment, Caller, KeptAction, KeptChange, KeptName, KeptView};
+use maud::html;
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters, parsed};
+
+use super::components::{problem, written};
+use super::file_results::amount;
+use super::form::{FilledForm, FormValues, suggestions};
+use super::layout::Screen;
+use super::queue_form::{priorities, timing_fields};
+use super::queued::{self, field_words, near_matches, path_of};
+use super::request::{Visit, with_screen_timeout};
+use super::review::{Review, with_amounts};
+use crate::problems::http_failure;
+use crate::tokens::TokenRight;
+
+pub(super) const FIELDS: &[&str] = &[
+    "party",
+    "reference",
+    "version",
+    "change",
+    "counterparty",
+    "deliver",
+    "receive",
+    "common_reference",
+    "tolerance",
+    "settlement_date",
+    "last_day",
+    "priority",
+];
+
+/// Shows the amendment form. Query parameters override the current values, so that going back from the review preserves
+/// edits.
+pub(super) async fn show_amendment(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    let view = find(&visit, &asked).await?;
+    let present = amendable(&view).into_iter().filter(|(name, _)| !asked.has(name));
+    let values = present.fold(asked.clone(), |values, (name, value)| values.with(name, &value));
+    Ok(amendment_form(&visit, &view, &FilledForm { values, failure: None }))
+}
+
+pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    let view = find(&visit, &values).await?;
+    // Pin the version, so that the confirmation applies only to the instruction as shown.
+    let values = if values.has("version") { values } else { values.with("version", &view.version.to_string()) };
+    let asked = with_screen_timeout(ask(&visit, &view, &values)).await;
+    Ok(asked.unwrap_or_else(|failure| refuse(&visit, &view, FilledForm::failed(values, failure))))
+}
+
+pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    let view = find(&visit, &values).await?;
+    let changed = async {
+        let (caller, (name, change)): (Arc<dyn Caller>, _) = (visit.by.clone(), change(&view, &values)?);
+        Box::pin(visit.desk.engine.day().change(&caller, name, change)).await.map_err(http_failure)
+    };
+    Ok(match changed.await {
+        Ok(view) => Redirect::to(&path_of(&view)).into_response(),
+        Err(failure) => refuse(&visit, &view, FilledForm::failed(values, failure)),
+    })
+}
+
+async fn find(visit: &Visit, values: &FormValues) -> Result<KeptView, Problem> {
+    visit.by.token.may(TokenRight::Settle)?;
+    visit.desk.engine.day().get(&visit.sight(), &queued::name(values)?).await
+}
+
+/// The fields that an amendment may change, with their present values.
+fn amendable(view: &KeptView) -> [(&'static str, String); 8] {
+    let text = |value: &Option<String>| value.clone().unwrap_or_default();
+    [
+        ("counterparty", view.counterparty.clone()),
+        ("deliver", view.deliver.clone()),
+        ("receive", text(&view.receive)),
+        ("common_reference", text(&view.common_reference)),
+        ("tolerance", text(&view.tolerance)),
+        ("settlement_date", text(&view.settlement_date)),
+        ("last_day", view.last_day.clone()),
+        ("priority", view.priority.to_string()),
+    ]
+}
+
+/// Returns the changed fields, each with its old and new value. An empty new value removes the field.
+fn differences(view: &KeptView, values: &FormValues) -> Vec<(&'static str, String, String)> {
+    let sent = amendable(view).into_iter().filter(|(name, _)| values.has(name));
+    let both = sent.map(|(name, before)| (name, before, values.get(name).unwrap_or_default().to_owned()));
+    both.filter(|(_, before, after)| before != after).collect()
+}
+
+fn change(view: &KeptView, values: &FormValues) -> Result<(KeptName, KeptChange), Problem> {
+    let differences = differences(view, values);
+    let new = |name| differences.iter().find(|(field, ..)| *field == name).map(|(.., after)| after.clone());
+    let change = match values.required("change")? {
+        "amend" => KeptChange::Amend(Box::new(Amendment {
+            counterparty: new("counterparty"),
+            deliver: new("deliver"),
+            receive: new("receive"),
+            common_reference: new("common_reference"),
+            tolerance: new("tolerance"),
+            settlement_date: new("settlement_date"),
+            last_day: new("last_day"),
+            priority: new("priority").map(|text| parsed("priority", &text)).transpose()?,
+        })),
+        _ if !differences.is_empty() => {
+            return Err(Problem::bad_request("change", "must be amend when new values are given"));
+        }
+        "hold" => KeptChange::Hold,
+        "release" => KeptChange::Release,
+        "approve" => KeptChange::Approve,
+        "cancel" => KeptChange::Cancel,
+        _ => return Err(Problem::bad_request("change", "must be hold, release, approve, amend or cancel")),
+    };
+    Ok((queued::name(values)?, change))
+}
+
+async fn ask(visit: &Visit, view: &KeptView, values: &FormValues) -> Result<Response, HttpFailure> {
+    let (name, change) = change(view, values)?;
+    let would = Box::pin(visit.desk.engine.day().preview_change(&*visit.by, &name, &change)).await;
+    let would = would.map_err(http_failure)?;
+    let (deed, button) = match change {
+        KeptChange::Hold => ("You are about to hold ", "Put on hold"),
+        KeptChange::Release => ("You are about to release ", "Release"),
+        KeptChange::Approve => ("You are about to approve ", "Approve"),
+        KeptChange::Amend(_) => ("You are about to amend ", "Amend"),
+        KeptChange::Cancel => ("You are about to cancel ", "Cancel the instruction"),
+    };
+    let consequence = match change {
+        KeptChange::Hold if would.repeats => {
+            "The instruction is already on hold. This renews the hold at all desks.".to_owned()
+        }
+        _ if would.repeats => "Nothing will change.".to_owned(),
+        KeptChange::Cancel => {
+            "This is final: the instruction will never settle, unless a settlement attempt is already in flight."
+                .to_owned()
+        }
+        KeptChange::Hold => {
+            "The instruction will not settle until it is released, unless a settlement attempt is already in flight."
+                .to_owned()
+        }
+        KeptChange::Release | KeptChange::Approve | KeptChange::Amend(_) => {
+            format!("{} Settlement is final.", would.when)
+        }
+    };
+    let differences = differences(view, values);
+    let value = |text: &str| {
+        if text.is_empty() {
+            html! { span .hint { "none" } }
+        } else {
+            amount(text)
+        }
+    };
+    let words = html! {
+        p { (deed) (written(&view.party)) "’s instruction " strong { (written(&view.reference)) } ":" }
+        p .lead { (with_amounts(&would.understood)) "." }
+        @if !differences.is_empty() {
+            table .near {
+                thead { tr { th { "Field" } th { "Current" } th { "New" } } }
+                tbody { @for (name, before, after) in &differences { tr { th scope="row" { (field_words(name)) } td { (value(before)) } td { (value(after)) } } } }
+            }
+        }
+    };
+    let is_amendment = matches!(change, KeptChange::Amend(_));
+    let back = if is_amendment { format!("/instruction/amend?{}", values.whole_query()) } else { path_of(view) };
+    let (consequence, back) = (&consequence, &back);
+    Ok(Review { words, consequence, button, action: "/instruction", back, section: "/instructions" }
+        .answer(visit, values))
+}
+
+fn refuse(visit: &Visit, view: &KeptView, form: FilledForm) -> Response {
+    let is_outdated = form.values.get("version").is_some_and(|version| version != view.version.to_string());
+    if form.values.get("change") == Some("amend") && form.status() == StatusCode::BAD_REQUEST && !is_outdated {
+        return amendment_form(visit, view, &form);
+    }
+    let is_unknown = form.failure.as_ref().is_some_and(|failure| failure.0.is_unknown());
+    let body = html! {
+        section .card.narrow {
+            h1 { @if is_unknown { "The instruction may have been changed" } @else { "The instruction was not changed" } }
+            @if let Some(failure) = &form.failure { (problem(&failure.0)) }
+            p { a href=(path_of(view)) { "View " (written(&view.reference)) " in its current state" } }
+        }
+    };
+    visit.answer(form.status(), &Screen::new(&view.reference, body).under("/instructions"))
+}
+
+fn amendment_form(visit: &Visit, view: &KeptView, form: &FilledForm) -> Response {
+    let is_trade = view.action == KeptAction::Trade;
+    let version = form.values.get("version").map_or_else(|| view.version.to_string(), str::to_owned);
+    let body = html! {
+        form .card.narrow method="post" action="/instruction/review" {
+            h1 { "Amend " (written(&view.reference)) }
+            (form.failure_besides(&amendable(view).map(|(name, _)| name)))
+            (near_matches(view, 1))
+            @for (name, value) in queued::naming(view).with("change", "amend").with("version", &version).all() {
+                input type="hidden" name=(name) value=(value);
+            }
+            .two {
+                (form.field("deliver", &format!("{} delivers", view.party), "A number and an asset.", None))
+                @if view.action != KeptAction::Swap { (form.field("counterparty", "Counterparty", "", Some("parties"))) }
+                @if view.receive.is_some() { (form.field("receive", "Receives in return", "", None)) }
+                (form.choice("priority", "Priority", &priorities()))
+                (timing_fields(visit, form, is_trade))
+            }
+            .actions { button .primary { "Amend…" } a href=(path_of(view)) { "Go back" } }
+            (suggestions(&visit.desk, &visit.sight()))
+        }
+    };
+    visit.answer(form.status(), &Screen::new("Amend", body).under("/instructions"))
+}

@@ -1,0 +1,129 @@
+//! An authenticated web UI request, and its response as either a single screen or a stream of updates.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{Html, IntoResponse, Response};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use proto::{Problem, ProblemKind};
+use rest::HttpFailure;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::layout::{self, Screen};
+use crate::desk::Desk;
+use crate::http::guard::{MaySee, SignedIn};
+use crate::principal::Principal;
+use crate::tokens::TokenRight;
+
+/// The time limit for rendering a screen. The ledger client would otherwise retry for far longer than a user waits.
+const SCREEN_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long one part of a screen waits before it reports that no node is responding.
+const PART_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest pause between two updates.
+const UPDATE_PAUSE: Duration = Duration::from_millis(500);
+/// The pause between updates, as a multiple of the last update's rendering time, so that an open screen takes little
+/// capacity from instructions.
+const PAUSE_FACTOR: u32 = 4;
+const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// How long an update stream stays open before the browser has to reconnect.
+const STREAM_LENGTH: Duration = Duration::from_secs(600);
+
+pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
+
+#[derive(Debug, Clone)]
+pub(super) struct Visit {
+    pub(super) desk: Arc<Desk>,
+    pub(super) by: Arc<Principal>,
+    /// The session's secret, or `None` if the request was authenticated with a bearer token.
+    pass: Option<String>,
+    wants_updates: bool,
+}
+
+impl FromRequestParts<Arc<Desk>> for Visit {
+    type Rejection = HttpFailure;
+
+    async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
+        let MaySee(by) = MaySee::from_request_parts(parts, desk).await?;
+        desk.nodes.renew().await;
+        let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
+        let pass = parts.extensions.get().map(|SignedIn { pass, .. }| pass.clone());
+        Ok(Self { desk: Arc::clone(desk), by, pass, wants_updates })
+    }
+}
+
+impl Visit {
+    pub(super) fn may(&self, right: TokenRight) -> bool {
+        self.by.token.may(right).is_ok()
+    }
+
+    pub(super) fn sight(&self) -> desk_engine::Sight {
+        self.by.token.sight()
+    }
+
+    pub(super) fn answer(&self, status: StatusCode, screen: &Screen) -> Response {
+        (status, Html(layout::document(&self.desk, Some(&self.by.token), screen).into_string())).into_response()
+    }
+
+    /// Responds with the rendered screen, or with a stream of its updates if the browser requested one.
+    pub(super) async fn show(
+        self,
+        render: impl Fn(Self) -> Rendering + Send + Sync + 'static,
+    ) -> Result<Response, HttpFailure> {
+        if self.wants_updates {
+            return Ok(self.updates(Arc::new(render)));
+        }
+        Ok(self.answer(StatusCode::OK, &with_screen_timeout(render(self.clone())).await?))
+    }
+
+    /// Streams updates until the screen can no longer change, the token is revoked or the session ends.
+    fn updates(self, render: Arc<dyn Fn(Self) -> Rendering + Send + Sync>) -> Response {
+        let stopping = self.desk.engine.until_stopped();
+        let updates = stream::unfold(Some((String::new(), Duration::ZERO)), move |state| {
+            let (visit, render) = (self.clone(), Arc::clone(&render));
+            async move {
+                let (shown, mut pause) = state?;
+                loop {
+                    sleep(pause).await;
+                    visit.desk.tokens.still_valid(&visit.by.token).ok()?;
+                    if let Some(pass) = &visit.pass {
+                        visit.desk.sessions.token(pass, visit.desk.engine.client().now())?;
+                    }
+                    visit.desk.nodes.renew().await;
+                    let began = Instant::now();
+                    let screen = with_screen_timeout(render(visit.clone())).await;
+                    let screen = screen.unwrap_or_else(|failure| layout::failure(&failure));
+                    pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE, UPDATE_PAUSE_MAX);
+                    let markup = layout::main(&visit.desk, &visit.by.token, &screen).into_string().replace('\r', "");
+                    if markup != shown {
+                        let next = screen.is_live.then(|| (markup.clone(), pause));
+                        return Some((Ok::<_, Infallible>(Event::default().data(markup)), next));
+                    }
+                }
+            }
+        });
+        let updates = updates.take_until(sleep(STREAM_LENGTH)).take_until(stopping);
+        Sse::new(updates).keep_alive(KeepAlive::default()).into_response()
+    }
+}
+
+pub(super) async fn with_screen_timeout<T>(
+    screen: impl Future<Output = Result<T, HttpFailure>>,
+) -> Result<T, HttpFailure> {
+    within(SCREEN_TIMEOUT, screen).await
+}
+
+/// Waits only briefly for a part of a screen that needs a node.
+pub(super) async fn with_part_timeout<T, E: From<Problem>>(part: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    within(PART_TIMEOUT, part).await
+}
+
+async fn within<T, E: From<Problem>>(time: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let silent = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "no node is responding").into());
+    timeout(time, work).await.unwrap_or_else(silent)
+}

@@ -1,0 +1,68 @@
+//! The confirmation screen, which describes what a submitted form will do. Nothing takes effect until the user
+//! confirms.
+//!
+//! A form is sent to `PATH/review`, which changes nothing. The review sends the same fields on to `PATH`.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use client::visible_text;
+use maud::{Markup, html};
+
+use super::components::number;
+use super::form::FormValues;
+use super::layout::Screen;
+use super::request::Visit;
+
+#[derive(Debug)]
+pub(super) struct Review<'a> {
+    /// A description of the action to confirm.
+    pub(super) words: Markup,
+    /// Tells the user whether and how the action can be undone.
+    pub(super) consequence: &'a str,
+    pub(super) button: &'a str,
+    /// The route that performs the action on confirmation.
+    pub(super) action: &'a str,
+    /// The URL of the original form, for the "Go back" link.
+    pub(super) back: &'a str,
+    pub(super) section: &'static str,
+}
+
+impl Review<'_> {
+    /// Renders the review screen. It has no text field and the button is not focused, so pressing Enter twice does not
+    /// confirm.
+    pub(super) fn answer(&self, visit: &Visit, values: &FormValues) -> Response {
+        let body = html! {
+            form #review .card.narrow method="post" action=(self.action) {
+                h1 { "Review and confirm" }
+                p .hint { "Nothing has happened yet." }
+                (self.words)
+                p .consequence { (self.consequence) }
+                @for (name, value) in values.all() { input type="hidden" name=(name) value=(value); }
+                p .wrong role="alert" data-failure {}
+                .actions { button #confirm .primary { (self.button) } a #back href=(self.back) { "Go back" } }
+            }
+        };
+        visit.answer(StatusCode::OK, &Screen::new("Review", body).under(self.section))
+    }
+}
+
+/// Renders a sentence from the engine with its amounts in groups of digits, so that an extra zero stands out.
+pub(super) fn with_amounts(sentence: &str) -> Markup {
+    let sentence = visible_text(sentence);
+    let words: Vec<&str> = sentence.split(' ').collect();
+    // Check the preceding word, because a party name can also consist of digits.
+    let is_amount = |index: usize| {
+        index
+            .checked_sub(1)
+            .is_some_and(|before| ["pays", "issues", "deliver", "has", "its", "by"].contains(&words[before]))
+            && words[index].bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
+    };
+    html! {
+        bdi {
+            @for (index, word) in words.iter().enumerate() {
+                @if index > 0 { " " }
+                @if is_amount(index) { (number(word)) } @else { (word) }
+            }
+        }
+    }
+}

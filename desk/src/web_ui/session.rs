@@ -1,0 +1,124 @@
+//! Signing in and out. The cookie holds a session secret instead of the token, and is not accepted by `/v1`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use maud::html;
+use proto::{Problem, ProblemKind};
+use rest::HttpFailure;
+
+use super::form::FormValues;
+use super::layout::{self, Screen};
+use crate::desk::Desk;
+use crate::http::guard::{SignedIn, requester};
+use crate::sessions::SESSION_LENGTH;
+
+/// The session that the request's cookie stands for.
+pub(super) fn signed_in(desk: &Desk, headers: &HeaderMap) -> Option<SignedIn> {
+    let now = desk.engine.client().now();
+    passes(headers).into_iter().find_map(|pass| Some(SignedIn { token: desk.sessions.token(&pass, now)?, pass }))
+}
+
+fn passes(headers: &HeaderMap) -> Vec<String> {
+    let cookies =
+        headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
+    let name = cookie_name(headers);
+    let own = cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
+    own.map(|(_, pass)| pass.to_owned()).collect()
+}
+
+/// Returns the session cookie's name. It includes the port, because browsers share cookies across all ports of a host.
+fn cookie_name(headers: &HeaderMap) -> String {
+    let port = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.rsplit_once(':')?.1.parse::<u16>().ok());
+    port.map_or_else(|| "seriatim".to_owned(), |port| format!("seriatim-{port}"))
+}
+
+/// Refuses a request that a browser has sent for another site, or for another port of this host.
+pub(super) fn expect_own_origin(headers: &HeaderMap) -> Result<(), Problem> {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let is_own = match (text("sec-fetch-site"), text("origin")) {
+        (Some(site), _) => site == "same-origin",
+        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == text("host")),
+        // Without either header, the client is not a browser.
+        (None, None) => true,
+    };
+    is_own
+        .then_some(())
+        .ok_or_else(|| Problem::new(ProblemKind::Forbidden, "this form was submitted from another site"))
+}
+
+pub(super) async fn show() -> Redirect {
+    Redirect::to("/")
+}
+
+/// Renders the sign-in screen. `next` is the path to redirect to after signing in.
+pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
+    let body = html! {
+        form #sign-in .card.narrow method="post" action="/sign-in" {
+            h1 { "Sign in" }
+            input type="hidden" name="next" value=(next);
+            .field {
+                label for="token" { "Token" }
+                input #token type="password" name="token" required autofocus autocomplete="current-password"
+                    aria-describedby="token-hint" aria-invalid=[refusal.map(|_| "true")];
+                @match refusal {
+                    Some(refusal) => p #token-hint .wrong role="alert" { (refusal) },
+                    None => p #token-hint .hint { "Ask your administrator for a token. The initial token is in the desk's file " code { "admin.token" } "." },
+                }
+            }
+            button .primary { "Sign in" }
+        }
+    };
+    Screen::new("Sign in", body)
+}
+
+pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
+    let (headers, mut from) = (request.headers().clone(), requester(&desk, &request, None));
+    let form = FormValues::read(request).await?;
+    // Redirect only to local paths. Browsers treat two slashes, or a slash and a backslash, as the start of another
+    // host.
+    let is_own = |path: &&str| {
+        path.starts_with('/')
+            && !path.starts_with("//")
+            && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
+    };
+    let next = form.get("next").filter(is_own).unwrap_or("/");
+    let secret = form.get("token").unwrap_or_default().to_owned();
+    let response = match desk.tokens.of_secret(&secret) {
+        Some(token) => {
+            from.token = Some(token.name.clone());
+            let (replaced, now) = (passes(&headers), desk.engine.client().now());
+            let pass = desk.blocking(move |desk| Ok(desk.sessions.begin(&secret, &replaced, now)?)).await?;
+            (cookie(&headers, &pass, SESSION_LENGTH), Redirect::to(next)).into_response()
+        }
+        None => {
+            let page = layout::document(&desk, None, &screen(next, Some("This desk does not recognise the token.")));
+            (StatusCode::FORBIDDEN, Html(page.into_string())).into_response()
+        }
+    };
+    desk.access_log.write_request(&from, "POST", "/sign-in", response.status().as_u16())?;
+    Ok(response)
+}
+
+pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
+    let headers = request.headers().clone();
+    let response = (cookie(&headers, "", Duration::ZERO), Redirect::to("/")).into_response();
+    let Some(SignedIn { token, .. }) = signed_in(&desk, &headers) else { return Ok(response) };
+    let (from, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
+    desk.blocking(move |desk| Ok(desk.sessions.end(&passes(&headers), now)?)).await?;
+    // The session has already ended, so a failed write is only logged.
+    drop(desk.access_log.write_request(&from, "POST", "/sign-out", response.status().as_u16()));
+    Ok(response)
+}
+
+fn cookie(headers: &HeaderMap, pass: &str, length: Duration) -> [(header::HeaderName, String); 1] {
+    let is_secure = headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
+    let (name, secure) = (cookie_name(headers), if is_secure { "; Secure" } else { "" });
+    [(
+        header::SET_COOKIE,
+        format!("{name}={pass}; Path=/; Max-Age={}; HttpOnly; SameSite=Lax{secure}", length.as_secs()),
+    )]
+}

@@ -1,0 +1,117 @@
+//! Screens for signing with a key that the desk does not hold, either in the browser or with an external tool.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use client::Prepared;
+use desk_engine::{PolicySignature, PreparedInstruction};
+use ledger::policy::{KEYS_MAX, PolicyState};
+use maud::{Markup, html};
+use rest::HttpFailure;
+
+use super::components::{party_markup, path_of, problem};
+use super::form::{FilledForm, FormValues};
+use super::layout::Screen;
+use super::request::Visit;
+use crate::http::signing::submit_signed;
+use crate::tokens::TokenRight;
+
+pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, HttpFailure> {
+    signing_form(visit, prepared, &visit.desk.engine.presenter().warnings_of(prepared.body()).await).await
+}
+
+/// Asks for the signature of an instruction, or of the first merge that it needs.
+pub(super) async fn ask_instruction(visit: &Visit, prepared: &PreparedInstruction) -> Result<Response, HttpFailure> {
+    let Some(merge) = prepared.merges.first() else { return ask(visit, &prepared.transaction).await };
+    let warning = format!(
+        "This transaction does not settle your instruction. The party's positions must be merged first (merges \
+         remaining: {}). Sign this merge, then enter the instruction again",
+        prepared.merges.len()
+    );
+    signing_form(visit, merge, &[warning]).await
+}
+
+async fn signing_form(visit: &Visit, prepared: &Prepared, warnings: &[String]) -> Result<Response, HttpFailure> {
+    let (desk, body) = (&visit.desk, prepared.body());
+    let (message, policy) = desk.engine.signing().message_of(prepared).await?;
+    let message = hex::encode(message);
+    let markup = html! {
+        form #signing .card.narrow method="post" action="/submit" {
+            h1 { "Sign this transaction" }
+            (super::components::warnings(warnings))
+            ul .words { @for words in desk.engine.presenter().words(body).await? { li { bdi { (words) } } } }
+            input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
+            @if let Some(state) = &policy { (quorum_fields(state, &message)) } @else {
+                details #by-hand {
+                    summary { "Sign elsewhere" }
+                    p .hint { "Sign these bytes with Ed25519, and paste the signature in hexadecimal." }
+                    pre { (message) }
+                    @for (index, signer) in body.signers.iter().enumerate() {
+                        .field {
+                            label for={ "signature-" (index) } { "Signature of " (party_markup(desk, signer)) }
+                            input id={ "signature-" (index) } name={ "signature-" (index) } data-signer=(signer) data-message=(message) autocomplete="off";
+                        }
+                    }
+                }
+            }
+            p .wrong role="alert" data-failure {}
+            .actions { button .primary { "Sign and send" } a href="/" { "Cancel" } }
+        }
+    };
+    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/blotter")))
+}
+
+fn quorum_fields(PolicyState { id, policy, .. }: &PolicyState, message: &str) -> Markup {
+    html! {
+        p .hint { "Sign these bytes with at least " (policy.spend.threshold) " of the party's keys, and paste the signatures in hexadecimal." }
+        pre { (message) }
+        input type="hidden" name="policy" value=(id);
+        @for (index, key) in policy.spend.keys.iter().enumerate() {
+            input type="hidden" name={ "key-" (index) } value=(key);
+            .field {
+                label for={ "key-signature-" (index) } { "Signature of " code .address { (key) } }
+                input id={ "key-signature-" (index) } name={ "key-signature-" (index) } autocomplete="off";
+            }
+        }
+    }
+}
+
+fn policy_signatures(values: &FormValues) -> Vec<PolicySignature> {
+    let signature = |index| {
+        Some(PolicySignature {
+            party: None,
+            policy: values.get("policy")?.to_owned(),
+            key: values.get(&format!("key-{index}"))?.to_owned(),
+            signature: values.get(&format!("key-signature-{index}"))?.to_owned(),
+        })
+    };
+    (0..KEYS_MAX).filter_map(signature).collect()
+}
+
+pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+    visit.by.token.may(TokenRight::Settle)?;
+    let signatures: Vec<&str> = (0..).map_while(|index| values.get(&format!("signature-{index}"))).collect();
+    let (body, by_policy) = (values.required("body")?, policy_signatures(&values));
+    let failure = match submit_signed(&visit.desk, &visit.by, body, &signatures, &by_policy).await {
+        Ok((_, _, records)) => {
+            return Ok(Redirect::to(&records.first().map_or_else(|| "/parties".to_owned(), path_of)).into_response());
+        }
+        Err(failure) if failure.0.is_transient() => failure,
+        Err(failure) => return Err(failure),
+    };
+    // Offer to resubmit the same transaction, because a new form would have a new reference and might settle twice.
+    let markup = html! {
+        form .card.narrow method="post" action="/submit" {
+            h1 { @if failure.0.is_unknown() { "The outcome is unknown" } @else { "The transaction was not sent" } }
+            (problem(&failure.0))
+            input type="hidden" name="body" value=(body);
+            @for (index, signature) in signatures.iter().enumerate() { input type="hidden" name={ "signature-" (index) } value=(signature); }
+            @for (index, signed) in by_policy.iter().enumerate() {
+                @if index == 0 { input type="hidden" name="policy" value=(signed.policy); }
+                input type="hidden" name={ "key-" (index) } value=(signed.key);
+                input type="hidden" name={ "key-signature-" (index) } value=(signed.signature);
+            }
+            .actions { button .primary { "Resubmit" } span .hint { "The transaction takes effect at most once." } }
+        }
+    };
+    Ok(visit.answer(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).under("/blotter")))
+}

@@ -1,0 +1,194 @@
+//! The Today screen, which shows the items that need attention and the day's totals.
+
+use axum::response::Response;
+use desk_engine::{DaySums, KeptSearch, KeptState, SettlementFilter, SettlementStatus, StateSum};
+use futures::FutureExt;
+use maud::{Markup, html};
+use proto::Problem;
+use rest::{HttpFailure, QueryParameters};
+
+use super::components::{counted, missing, number};
+use super::file_results::amount;
+use super::form::FormValues;
+use super::layout::Screen;
+use super::request::{Visit, with_part_timeout};
+use super::{blotter, failures, queued_list};
+use crate::tokens::TokenRight;
+
+/// The number of instructions or settlements shown in each list.
+const ROWS: usize = 3;
+const ASSETS_MAX: usize = 8;
+/// The width of the stacked bar of instruction states, in SVG user units.
+const BAR_WIDTH: u64 = 1_000;
+/// The minimum width of a bar segment, so that one instruction among thousands is still visible.
+const PART_WIDTH_MIN: u64 = 12;
+const NEED_A_PERSON: [(KeptState, &str); 5] = [
+    (KeptState::AwaitingApproval, "Awaiting approval"),
+    (KeptState::OnHold, "On hold"),
+    (KeptState::Unmatched, "Unmatched"),
+    (KeptState::LackingFunds, "Lacking funds"),
+    (KeptState::Expired, "Expired today"),
+];
+
+/// Shows the Today screen. A request with query parameters shows the blotter, which used to be served at this path.
+pub(super) async fn show(
+    visit: Visit,
+    QueryParameters(asked): QueryParameters<FormValues>,
+) -> Result<Response, HttpFailure> {
+    match asked.all().count() {
+        0 => visit.show(|visit| render(visit).boxed()).await,
+        _ => blotter::show(visit, QueryParameters(asked)).await,
+    }
+}
+
+async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
+    let (desk, sight) = (&visit.desk, visit.sight());
+    let day = with_part_timeout(desk.engine.day().sums(&sight)).await;
+    let all = desk.engine.lookup().filter(&sight, None, None, None)?;
+    let open = SettlementFilter { status: Some(SettlementStatus::Open), ..all.clone() };
+    let (open, latest) =
+        (blotter::newest(desk, open, None, ROWS).await?, blotter::newest(desk, all, None, ROWS).await?);
+    let mut exceptions = Vec::from_iter(settled_despite_stop(&visit).await);
+    for (state, title) in NEED_A_PERSON {
+        if let Ok(count @ 1..) = day.as_ref().map(|day| count_of(day, state)) {
+            exceptions.push(waiting(&visit, state, title, count).await?);
+        }
+    }
+    exceptions.extend(failures::attention(&visit).await?);
+    if !open.records.is_empty() {
+        exceptions.push(html! {
+            section #proposals .card {
+                .heading { h2 { "Open proposals" } a href="/blotter?status=open" { "All open proposals" } }
+                (blotter::table(desk, &open.records).await?)
+            }
+        });
+    }
+    let is_new = latest.records.is_empty() && latest.gaps.is_empty() && latest.next.is_none();
+    let body = html! {
+        .heading {
+            h1 #date data-live { "Today" @if let Ok(day) = &day { " " span .name { (day.date) ", " (day.time_zone) } } }
+            .actions {
+                a href="/failures" { "Failures" }
+                @if visit.may(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
+            }
+        }
+        .columns {
+            div {
+                #attention .stack data-live {
+                    @for exception in &exceptions { (exception) }
+                    @if exceptions.is_empty() && day.is_ok() && !is_new { section .card { p .empty { "Nothing needs attention." } } }
+                }
+                section #latest .card data-live {
+                    @if is_new { (blotter::first_steps(&visit).await) } @else {
+                        .heading { h2 { "Latest settlements" } a href="/blotter" { "All settlements" } }
+                        (blotter::table(desk, &latest.records).await?)
+                    }
+                }
+            }
+            aside #sums .card data-live aria-label="Today's totals" {
+                h2 { "Queued instructions" }
+                @match &day { Ok(day) => (sums(&visit, day)), Err(why) => (missing(why)) }
+            }
+        }
+    };
+    Ok(Screen::new("Today", body).under("/").live(true))
+}
+
+async fn settled_despite_stop(visit: &Visit) -> Option<Markup> {
+    let search = KeptSearch { exception: Some(true), limit: Some(ROWS), ..KeptSearch::default() };
+    let page = with_part_timeout(visit.desk.engine.day().list(&visit.sight(), &search))
+        .await
+        .ok()
+        .filter(|page| !page.instructions.is_empty())?;
+    Some(html! {
+        section #exceptions .card {
+            .heading { h2 { "Settled despite a hold, cancellation, amendment or missing approval" } a href="/instructions?exception=true" { "Show all" } }
+            (queued_list::exceptions(visit, &page.instructions).await)
+        }
+    })
+}
+
+fn count_of(day: &DaySums, state: KeptState) -> u64 {
+    day.states.iter().find(|sum| sum.state == state).map_or(0, |sum| sum.instructions)
+}
+
+async fn waiting(visit: &Visit, state: KeptState, title: &str, count: u64) -> Result<Markup, Problem> {
+    let limit = Some(usize::try_from(count).map_or(ROWS, |count| count.min(ROWS)));
+    let search = KeptSearch { state: Some(state), limit, is_of_today: true, ..KeptSearch::default() };
+    let page = visit.desk.engine.day().list(&visit.sight(), &search).await?;
+    Ok(html! {
+        section .card id=(state.name()) {
+            .heading {
+                h2 { (title) " " span class={ "badge " (state.name()) } { (number(count)) } }
+                @if page.next.is_some() { a href={ "/instructions?state=" (state.name()) } aria-label={ "Show all: " (title) } { "Show all" } }
+            }
+            (queued_list::exceptions(visit, &page.instructions).await)
+        }
+    })
+}
+
+fn sums(visit: &Visit, day: &DaySums) -> Markup {
+    let total: u64 = day.states.iter().map(|sum| sum.instructions).sum();
+    let matched: u64 = day.states.iter().map(|sum| sum.matched).sum();
+    let mut states: Vec<&StateSum> = day.states.iter().filter(|sum| sum.instructions > 0).collect();
+    states.sort_by_key(|sum| sum.state != KeptState::Settled);
+    let settled = states.first().filter(|sum| sum.state == KeptState::Settled);
+    html! {
+        @if total == 0 {
+            p .hint { "There are no open instructions, and none closed today. A queued instruction settles once it is due, \
+                matched and funded." }
+            @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Queue an instruction" } }
+        } @else {
+            p .figure { (number(count_of(day, KeptState::Settled))) span { " of " (number(total)) " settled today" } }
+            (bar(&states, day.netted.instructions, total))
+            ul .states {
+                @for sum in &states {
+                    li data-state=(sum.state.name()) {
+                        a href={ "/instructions?state=" (sum.state.name()) } { span class={ "dot " (sum.state.name()) } {} (sum.state.words()) }
+                        (number(sum.instructions))
+                    }
+                    @if sum.state == KeptState::Settled && day.netted.instructions > 0 {
+                        li .part { span { span .dot.netted {} "of which netted" } (number(day.netted.instructions)) }
+                    }
+                }
+            }
+            p #matched .hint { (counted(matched, "trade side has", "trade sides have")) " matched." }
+            @if let Some(settled) = settled { (amounts("delivered", "Delivered", settled)) }
+            @if day.netted.instructions > 0 { (amounts("netted", "Settled by netting", &day.netted)) }
+            @if let Some(lacking) = states.iter().find(|sum| sum.state == KeptState::LackingFunds) {
+                (amounts("stuck", "Waiting for funds", lacking))
+            }
+        }
+    }
+}
+
+fn amounts(id: &str, title: &str, sum: &StateSum) -> Markup {
+    html! {
+        .holder id=(id) {
+            h3 { (title) }
+            ul .held {
+                @for text in sum.amounts.iter().take(ASSETS_MAX) { li { (amount(text)) } }
+                @if sum.amounts.len() > ASSETS_MAX { li .hint { "and " (counted(sum.amounts.len() - ASSETS_MAX, "more asset", "more assets")) } }
+            }
+        }
+    }
+}
+
+/// Draws a stacked bar with one segment per instruction state. The list below the bar gives the same figures as text.
+fn bar(states: &[&StateSum], netted: u64, total: u64) -> Markup {
+    let parts = states.iter().flat_map(|sum| {
+        let netted = if sum.state == KeptState::Settled { netted } else { 0 };
+        [(sum.state.name(), sum.instructions.saturating_sub(netted)), ("netted", netted)]
+    });
+    let (mut end, mut placed) = (0, Vec::new());
+    for (class, count) in parts.filter(|(_, count)| *count > 0) {
+        let width = (count * BAR_WIDTH / total).max(PART_WIDTH_MIN);
+        placed.push((class, end, width));
+        end += width;
+    }
+    html! {
+        svg .bar viewBox={ "0 0 " (end) " 1" } preserveAspectRatio="none" aria-hidden="true" {
+            @for (class, start, width) in placed { rect class=(class) x=(start) width=(width) height="1" {} }
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! Decides whether a value in an unmapped column could change the meaning of its row. The value is harmless if it
+//! agrees with the mapped columns or is irrelevant to them. An invalid row settles nothing, so its values are not
+//! compared.
+
+use super::columns::TableColumn::{
+    self, Action, Added, Amount, Buyer, Cancelled, Counterparty, CounterpartyReference, Currency, DebitCredit,
+    Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
+    Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
+};
+use super::columns::{ColumnHeading, ValueForm};
+use super::facts::RowFacts;
+use super::figures::{Figure, RowFigures};
+use super::later_dates::is_period;
+use super::layout::RowShape;
+use super::status::{
+    RowStatus, flag, is_buy, is_dash, is_debit, is_marked_debit, is_objection, is_ordinary_kind, is_stopping_remark,
+};
+use super::titles::{MINOR_UNITS, THOUSANDS};
+use super::unmapped_columns::{ColumnTopic, OWNERS, UnreadColumn};
+use super::words::{WordList, key_of, words_of};
+use crate::decimal::Decimal;
+use crate::line::WrittenAmount;
+use crate::{currency, number};
+
+/// Headings of amount columns in which zero means that nothing is left to settle.
+const LEFT_TO_SETTLE: WordList = WordList("open remaining unsettled outstanding pending due payable net total settl*");
+const SETTLING: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
+/// Headings of currency columns that apply to something other than the settlement amount.
+const OF_OTHER_NUMBERS: WordList = WordList("price fee commission base report* *kurs prix precio");
+const ONE: Decimal = Decimal::whole(1);
+
+/// Why a value raises a question, and the meanings that its column may have.
+pub(super) type Doubt = (&'static str, &'static [&'static str]);
+
+pub(super) const LATER: Doubt = ("may be a later settlement date", &["settlement_date"]);
+pub(super) const DIFFERS: Doubt = ("disagrees with another column, although the two mean the same", &[]);
+const OTHER_REFERENCE: Doubt = (
+    "differs from the reference that is read. Always choose the same column, because a row sent under two \
+     references settles twice",
+    &["ignore", "reference"],
+);
+const CONTRADICTS: Doubt = ("may contradict the columns that are read", &[]);
+const STOPS: Doubt = ("may mean that the row is not to be settled", &[]);
+const OTHER_STATUS: Doubt = (STOPS.0, &["status"]);
+const IS_SET: Doubt = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
+const REPLACES: Doubt = ("may mean that the row replaces an earlier one", &[]);
+const OTHER_KIND: Doubt = ("may mean that the row is not an ordinary trade or payment", &[]);
+const FOREIGN: Doubt = ("may be a status in an unrecognised language", &["ignore", "status"]);
+const UNKNOWN: Doubt = ("is a spreadsheet error, so its intended value is unknown", &[]);
+const OWN_PARTY: Doubt = ("may be the party that the row belongs to", &["party"]);
+const OTHER_PARTY: Doubt = ("may be a party other than the row's parties", &["party", "counterparty"]);
+const OTHER_ASSET: Doubt = ("may be an asset other than the row's assets", &["security", "currency"]);
+const OTHER_CURRENCY: Doubt = ("may be the currency of the amount or the price", &["currency"]);
+const OTHER_AMOUNT: Doubt = ("is not the amount that would settle", &["net_amount"]);
+pub(super) const OTHER_NUMBER: Doubt = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
+const FAR_NUMBER: Doubt = (OTHER_AMOUNT.0, &["ignore", "charge", "added_amount", "deducted_amount", "net_amount"]);
+const NOTHING_LEFT: Doubt = ("may mean that nothing is left to settle", &[]);
+const OTHER_QUANTITY: Doubt = ("is not the quantity that would settle", &["quantity"]);
+const OTHER_PRICE: Doubt = ("is not the price that would settle", &["price"]);
+const OTHER_DIRECTION: Doubt = ("may mean the opposite direction", &["debit_credit", "side"]);
+const CHARGE: Doubt =
+    ("may not be part of the amount that would settle", &["charge", "added_amount", "deducted_amount"]);
+/// The ambiguity for accrued interest. Unlike a charge, interest is always paid by the buyer to the seller.
+const INTEREST: Doubt = (CHARGE.0, &["added_amount", "deducted_amount"]);
+const SCALE: Doubt = ("may change what the numbers of the row mean", &[]);
+const FACTOR: Doubt = (SCALE.0, &["price_factor"]);
+
+fn unless(is_harmless: bool, doubt: Doubt) -> Option<Doubt> {
+    (!is_harmless).then_some(doubt)
+}
+
+impl RowFacts<'_> {
+    pub(super) fn doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
+        use ColumnTopic::Known;
+        let (index, heading) = (column.index, &*self.layout.header[column.index]);
+        let is_zero = || self.figure(index).is_some_and(|it| it.is(Decimal::ZERO));
+        match column.topic {
+            ColumnTopic::Flag => {
+                unless(flag(value) == Some(false) || RowStatus::of(value) == RowStatus::Agreed, IS_SET)
+            }
+            Known(SettlementDate | TradeDate) if self.is_later(value) == Some(true) => Some(LATER),
+            _ if !matches!(column.topic, Known(_)) && self.may_be_later(column, value) => Some(LATER),
+            ColumnTopic::Original => {
+                let is_own = self.layout.value(self.row, Reference) == Some(value);
+                unless(is_own || flag(value) == Some(false), REPLACES)
+            }
+            ColumnTopic::Kind => self.by_value(index, value).or_else(|| unless(is_ordinary_kind(value), OTHER_KIND)),
+            ColumnTopic::Quantity | Known(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
+                let is_other = column.topic == ColumnTopic::Amount && !LEFT_TO_SETTLE.is_in(heading);
+                unless(self.amounts.is_empty() || is_other || key_of(heading).contains("leaves"), NOTHING_LEFT)
+            }
+            ColumnTopic::Approval => match flag(value) {
+                Some(is_set) => unless(is_set, STOPS),
+                None => unless(!is_objection(value), STOPS).or_else(|| self.direction_doubt(index, value)),
+            },
+            ColumnTopic::Status => unless(RowStatus::of(value) == RowStatus::Agreed, OTHER_STATUS),
+            ColumnTopic::Version => {
+                let is_first = matches!(key_of(value).trim_start_matches(['v', '0']), "" | "1");
+                unless(is_first || self.figure(index).is_some_and(|it| it.is(ONE)), REPLACES)
+            }
+            ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_doubt(index, value),
+            ColumnTopic::Currency | Known(Currency) => self.currency_doubt(heading, value),
+            ColumnTopic::Scale if THOUSANDS.is_in(value) || matches!(value, "000" | "'000" | "k" | "K") => Some(SCALE),
+            ColumnTopic::Scale if self.counts_minor_units(heading, value) => Some(SCALE),
+            ColumnTopic::Scale => self.number_doubt(index, value, FACTOR, |row, it| {
+                it.is(ONE) || (!row.is_computed && (row.price.is_some() || row.is_net))
+            }),
+            ColumnTopic::Charge => {
+                let doubt = self.number_doubt(index, value, CHARGE, |row, _| row.includes_charges())?;
+                let is_interest = WordList("accrued* interes* interets *zins couru corrido").is_in(heading);
+                Some(if doubt == CHARGE && is_interest { INTEREST } else { doubt })
+            }
+            ColumnTopic::Quantity | Known(Quantity) => self.number_doubt(index, value, OTHER_QUANTITY, |row, it| {
+                it.is(row.quantity.unwrap_or(row.cash)) && !(it.is_negative && self.pays == Some(true))
+            }),
+            ColumnTopic::Price | Known(Price) => self.number_doubt(index, value, OTHER_PRICE, |row, it| {
+                row.prices().any(|price| it.is(price)) || (!row.is_computed && row.quantity.is_some())
+            }),
+            ColumnTopic::Gross | ColumnTopic::Amount | Known(Amount) => self.amount_doubt(column, value),
+            ColumnTopic::Direction => {
+                let is_debit = is_marked_debit(value).filter(|_| !self.layout.names_both_sides());
+                unless(
+                    self.amounts.is_empty() || is_zero() || (is_debit.is_some() && is_debit == self.pays),
+                    OTHER_DIRECTION,
+                )
+            }
+            ColumnTopic::Owner => self.owner_doubt(value),
+            Known(Terms) => self.by_value(index, value),
+            Known(known) if self.agrees(known, heading, value) => None,
+            Known(Reference) => Some(OTHER_REFERENCE),
+            Known(known) => Some(if self.layout.all(known).next().is_some() { DIFFERS } else { CONTRADICTS }),
+            ColumnTopic::Name => self.name_doubt(value),
+            ColumnTopic::Remark | ColumnTopic::Harmless => unless(!is_stopping_remark(value), STOPS).or_else(|| {
+                is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
+            }),
+            ColumnTopic::BondTerm => None,
+            // A `book` column usually names a trading book. Treat it as the owner only if the value looks like an
+            // account name.
+            ColumnTopic::Unknown if key_of(heading) == "book" && OWNERS.is_in(value) => self.owner_doubt(value),
+            ColumnTopic::Unknown if column.has_far_dates && self.is_later(value).is_some() => None,
+            ColumnTopic::Unknown => self.by_value(index, value).or_else(|| {
+                let is_foreign = |text: &str| {
+                    text.contains(|it: char| {
+                        it.is_alphabetic() && it >= '\u{370}' && !('\u{1e00}'..='\u{1eff}').contains(&it)
+                    })
+                };
+                unless(!is_foreign(heading) || !is_foreign(value) || self.party(value).is_some(), FOREIGN)
+            }),
+        }
+    }
+
+    /// Checks a value by its content alone, for a column whose heading gives no hint.
+    fn by_value(&self, index: usize, value: &str) -> Option<Doubt> {
+        if value.starts_with('#') && number::damage(value).is_some() {
+            Some(UNKNOWN)
+        } else if is_objection(value) {
+            Some(OTHER_STATUS)
+        } else if flag(value) == Some(true) && !matches!(value, "1" | "T") {
+            Some(IS_SET)
+        } else if self.direction_doubt(index, value).is_some() {
+            Some(OTHER_DIRECTION)
+        } else if self.is_later(value) == Some(true) || (is_period(value) && !self.has_date()) {
+            Some(LATER)
+        } else if THOUSANDS.has(&key_of(value)) || self.counts_minor_units(&self.layout.header[index], value) {
+            Some(SCALE)
+        } else {
+            self.figure(index).and_then(|figure| self.figure_doubt(&figure)).or_else(|| self.name_doubt(value))
+        }
+    }
+
+    /// Whether a cell indicates that the amount is in minor units such as cents, in a row without a price to confirm
+    /// the amount.
+    fn counts_minor_units(&self, heading: &str, value: &str) -> bool {
+        let is_decimals = || WordList("decimal* exponent").is_in(heading) && !number::is_zero(value);
+        self.figures.as_ref().is_some_and(|row| row.price.is_none())
+            && (MINOR_UNITS.has(&key_of(value)) || is_decimals())
+    }
+
+    fn direction_doubt(&self, index: usize, value: &str) -> Option<Doubt> {
+        let pays = self.pays.filter(|_| !self.layout.names_both_sides() && !self.amounts.is_empty())?;
+        unless(self.direction(index, value) != Some(!pays), OTHER_DIRECTION)
+    }
+
+    /// Whether a value indicates that the row's party pays the cash. Returns `None` if it indicates no direction.
+    fn direction(&self, index: usize, value: &str) -> Option<bool> {
+        let (key, words) = (key_of(value), words_of(value));
+        let is_of_securities =
+            self.layout.shape() == RowShape::Trades && !WordList("cash pay*").is_in(&self.layout.header[index]);
+        let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
+        match key.as_str() {
+            // DVP usually names the settlement method, not the direction.
+            "h" | "dvp" => None,
+            "deli" | "deliver" if is_of_securities => Some(false),
+            "rece" | "receive" if is_of_securities => Some(true),
+            _ if words.len() > 3 => None,
+            _ => is_buy(value)
+                .or_else(|| is_debit(value))
+                .or_else(|| words.iter().filter(is_side).find_map(|it| is_buy(it))),
+        }
+    }
+
+    fn date_doubt(&self, index: usize, value: &str) -> Option<Doubt> {
+        let is_time = value.contains(':') && value.len() <= "12:00:00 AM".len();
+        match self.is_later(value) {
+            Some(is_later) => unless(!is_later, LATER),
+            None if is_period(value) || (number::is_digits(value) && value.len() <= 3 && !number::is_zero(value)) => {
+                unless(self.has_date(), LATER)
+            }
+            None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
+                self.by_value(index, value)
+            }
+            None => Some(LATER),
+        }
+    }
+
+    /// Checks a value in a numeric column. A non-numeric value is checked like a value in an unknown column.
+    fn number_doubt(
+        &self,
+        index: usize,
+        value: &str,
+        doubt: Doubt,
+        is_harmless: impl Fn(&RowFigures<'_>, &Figure<'_>) -> bool,
+    ) -> Option<Doubt> {
+        let Some(figure) = self.figure(index) else {
+            let is_mangled = value.starts_with(|it: char| it.is_ascii_digit()) && self.is_later(value).is_none();
+            return self.by_value(index, value).or(unless(!is_mangled || self.amounts.is_empty(), doubt));
+        };
+        let is_harmless = self.figures.as_ref().is_some_and(|row| is_harmless(row, &figure));
+        unless(self.amounts.is_empty() || figure.is(Decimal::ZERO) || is_harmless, doubt)
+    }
+
+    fn amount_doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
+        let (index, name) = (column.index, &self.layout.header[column.index]);
+        let is_negative = self.figure(index).is_some_and(|it| it.is_negative && !it.is(Decimal::ZERO));
+        if is_negative && self.layout.shape() == RowShape::Payments {
+            return Some(OTHER_DIRECTION);
+        }
+        let is_gross = |row: &RowFigures<'_>, it: &Figure<'_>| it.readings.iter().any(|number| row.is_gross(*number));
+        match ColumnHeading::of(index, name) {
+            // A notional amount may be equal to the quantity.
+            _ if column.topic == ColumnTopic::Gross => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
+                is_gross(row, it) || (!row.is_computed && row.quantity.is_some_and(|quantity| it.is(quantity)))
+            }),
+            Some(known) if known.form != ValueForm::Net && self.layout.has(Amount) && self.layout.uses(Amount) => {
+                self.number_doubt(index, value, DIFFERS, |row, it| it.is(row.cash) || (row.is_net && is_gross(row, it)))
+            }
+            Some(_) | None => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
+                it.is(row.cash) || (row.is_net && row.is_converted)
+            }),
+        }
+    }
+
+    /// Checks whether a number in an unknown column may be an amount. An integer without a unit is assumed to be a
+    /// code, and a percentage to be a rate.
+    fn figure_doubt(&self, figure: &Figure<'_>) -> Option<Doubt> {
+        let is_asset = |unit: &str| {
+            currency::is_currency(unit)
+                || (unit.starts_with('[') && unit.contains(currency::is_sign))
+                || self.is_symbol(unit)
+        };
+        let is_money = figure.unit.map_or(figure.has_decimals || figure.is_negative, is_asset);
+        if !is_money || self.amounts.is_empty() || figure.is(Decimal::ZERO) {
+            return None;
+        }
+        let amounts = self.amounts.iter().filter_map(|amount| Decimal::parse(&amount.number));
+        match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.is(number)) {
+            true => unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
+            false if self.figures.as_ref().is_some_and(|row| row.may_include(figure)) => None,
+            false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => Some(FAR_NUMBER),
+            false => Some(OTHER_NUMBER),
+        }
+    }
+
+    fn name_doubt(&self, value: &str) -> Option<Doubt> {
+        if self.parties.is_empty() {
+            return None;
+        }
+        if self.party(value).is_some() && !self.parties.iter().any(|party| self.is_same_party(party, value)) {
+            return Some(OTHER_PARTY);
+        }
+        unless(
+            !self.is_symbol(value) || self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
+            OTHER_ASSET,
+        )
+    }
+
+    fn owner_doubt(&self, value: &str) -> Option<Doubt> {
+        let own = self.parties.first()?;
+        if self.layout.names_both_sides() || self.layout.has(Party) || self.layout.has(Payer) {
+            return self.name_doubt(value);
+        }
+        unless(is_dash(value) || self.is_same_party(own, value), OWN_PARTY)
+    }
+
+    fn currency_doubt(&self, heading: &str, value: &str) -> Option<Doubt> {
+        let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
+            // The row may be invalid only because this column is not mapped as its currency.
+            let has_other = self.amounts.is_empty() && (self.layout.has(Currency) || self.layout.has(Deliver));
+            let is_of_row = self.amounts.iter().any(|amount| currency::agrees(value, &amount.asset));
+            return unless(has_other || is_of_row || is_dash(value), OTHER_CURRENCY);
+        };
+        let in_hundredths = self.layout.all(Price).any(|price| price.form == ValueForm::Hundredths);
+        let agrees = match currency::of_hundredths(value) {
+            Some(whole) => in_hundredths && currency::agrees(whole, &cash.asset),
+            None => currency::agrees(value, &cash.asset),
+        };
+        let is_settled = |column| self.layout.headings.get(&column).is_some_and(|it| SETTLING.is_in(&it.name));
+        let is_elsewhere = OF_OTHER_NUMBERS.is_in(heading) || (is_settled(Amount) && is_settled(Currency));
+        unless(
+            agrees || is_dash(value) || (!figures.is_computed && is_elsewhere && !SETTLING.is_in(heading)),
+            OTHER_CURRENCY,
+        )
+    }
+
+    /// Whether a value in a recognised but unused column agrees with the columns that are read.
+    fn agrees(&self, known: TableColumn, heading: &str, value: &str) -> bool {
+        let [own, other] = [0, 1].map(|index| self.parties.get(index).is_some_and(|it| self.is_same_party(it, value)));
+        let counted = self.layout.all(known).next().and_then(|heading| self.row.value(heading.index));
+        let names_both = self.layout.names_both_sides();
+        // A party's full name may appear next to its code.
+        let is_spelled_out = || self.party(value).is_none() && key_of(heading).ends_with("name");
+        match known {
+            _ if self.parties.is_empty() || is_dash(value) || counted == Some(value) => true,
+            // Files often have row ids and ticket numbers in addition to their references.
+            Reference => matches!(&*key_of(heading), "id" | "ticket"),
+            TradeDate => self.is_later(value) != Some(true),
+            Party | Counterparty if names_both => own || other,
+            Party => own,
+            Counterparty => other || is_spelled_out(),
+            Buyer | Payer | Seller | Payee => {
+                is_spelled_out()
+                    || if self.pays.unwrap_or(true) == matches!(known, Buyer | Payer) { own } else { other }
+            }
+            Side if names_both => is_buy(value).is_some_and(|buys| self.fits_side(buys)),
+            Side => is_buy(value).is_some() && is_buy(value) == self.pays,
+            Security => self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
+            CounterpartyReference => self.layout.shape() == RowShape::Payments,
+            Action | Deliver | Receive | Quantity | Amount | Price | Currency | SettlementDate | ExpiresIn | Terms
+            | Priority | LastDay | Status | Hold | Cancelled | DebitCredit | Added | Deducted | Factor => false,
+        }
+    }
+
+    /// Whether a buy or sell side is consistent with the row's buyer and seller. Returns `true` if it is unknown which
+    /// party the side refers to.
+    fn fits_side(&self, buys: bool) -> bool {
+        let [seller, buyer] = self.parties[..] else { return true };
+        let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
+        let named = |column| self.layout.value(self.row, column);
+        named(Party).or(self.conventions.only_owner()).is_none_or(|party| !self.is_same_party(party, other))
+            && named(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
+    }
+
+    pub(super) fn figure(&self, index: usize) -> Option<Figure<'_>> {
+        Figure::of(self.row, index, self.conventions)
+    }
+
+    /// Whether a value is a currency or asset symbol. Case matters: `BOND` may be a symbol, but `Bond` is a kind of
+    /// security.
+    pub(super) fn is_symbol(&self, value: &str) -> bool {
+        currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.asset(value).is_some())
+    }
+
+    fn is_asset_of(&self, amount: &WrittenAmount, name: &str) -> bool {
+        currency::agrees(name, &amount.asset)
+            || self.asset(name).is_some_and(|it| Some(it) == self.asset(&amount.asset))
+    }
+}

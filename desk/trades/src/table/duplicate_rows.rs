@@ -1,0 +1,102 @@
+//! Finds rows that would be treated as duplicates and settle only once, although a date or an id shows that they are
+//! distinct.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use super::columns::ColumnHeading;
+use super::columns::TableColumn::{Reference, SettlementDate, Status, TradeDate};
+use super::layout::TableLayout;
+use super::rows::TableRow;
+use super::unmapped_columns::{ColumnTopic, UnreadColumn};
+use super::words::{WordList, key_of};
+use crate::conventions::FileQuestion;
+use crate::fault::{UnreadableFile, quoted};
+use crate::line::{FileLine, LineDue};
+
+/// The size of the hash table of seen rows. A row is evicted when another takes its slot, so memory use is fixed but
+/// duplicates that are far apart may be missed.
+const SLOTS: usize = 16_384;
+const COMPARED_MAX: usize = 6;
+
+#[derive(Clone, Copy, Default)]
+struct SeenRow {
+    /// The hash of the cells that define the row's order.
+    order: u64,
+    line: u64,
+    /// The hash of each compared cell, or 0 if it is empty.
+    cells: [u16; COMPARED_MAX],
+}
+
+pub(super) struct TwinSurvey<'a> {
+    layout: &'a TableLayout,
+    /// The columns to compare: the mapped date columns, followed by the unmapped id columns.
+    compared: Vec<usize>,
+    seen: Vec<SeenRow>,
+    question: Option<FileQuestion>,
+}
+
+impl<'a> TwinSurvey<'a> {
+    pub(super) fn new(layout: &'a TableLayout) -> Self {
+        let is_id = |column: &&UnreadColumn| {
+            let name = &layout.header[column.index];
+            (column.has_codes || column.topic == ColumnTopic::Known(Reference) || WordList("invoice time").is_in(name))
+                && !WordList("row line").is_in(name)
+        };
+        let dates = layout.all(SettlementDate).chain(layout.all(TradeDate)).map(|heading| heading.index);
+        let ids = layout.unread.iter().filter(is_id).map(|column| column.index);
+        // A second reference column distinguishes rows even if the mapping ignores it.
+        let usual = layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::of(index, name));
+        let is_ignored = |index: &usize| layout.read_at(*index).is_none() && !layout.is_unread(*index);
+        let ignored = usual.filter(|it| it.column == Reference && key_of(&it.name) != "id").map(|it| it.index);
+        let compared: Vec<usize> = dates.chain(ignored.filter(is_ignored)).chain(ids).take(COMPARED_MAX).collect();
+        let seen = vec![SeenRow::default(); if compared.is_empty() { 0 } else { SLOTS }];
+        Self { layout, compared, seen, question: None }
+    }
+
+    pub(super) fn take(&mut self, row: &TableRow, line: &FileLine) -> Result<(), UnreadableFile> {
+        let Some(reference) = line.reference.as_deref().filter(|_| line.due == LineDue::Now && line.order.is_ok())
+        else {
+            return Ok(());
+        };
+        if self.seen.is_empty() {
+            return Ok(());
+        }
+        let mut hasher = DefaultHasher::new();
+        let of_order = self.layout.read.iter().filter(|it| !matches!(it.column, SettlementDate | TradeDate | Status));
+        of_order.for_each(|heading| row.value(heading.index).hash(&mut hasher));
+        let mut new = SeenRow { order: hasher.finish(), line: row.line, ..SeenRow::default() };
+        for (cell, index) in new.cells.iter_mut().zip(&self.compared) {
+            *cell = row.value(*index).map_or(0, |value| {
+                let mut hasher = DefaultHasher::new();
+                value.hash(&mut hasher);
+                low_bits(hasher.finish()).max(1)
+            });
+        }
+        let old = std::mem::replace(&mut self.seen[usize::from(low_bits(new.order)) % SLOTS], new);
+        let differs = |(one, other): (u16, u16)| one != other && one != 0 && other != 0;
+        let place = (old.order == new.order).then(|| old.cells.into_iter().zip(new.cells).position(differs));
+        let Some(index) = place.flatten().map(|place| self.compared[place]) else { return Ok(()) };
+        let why = format!(
+            "would repeat line {}, which has the same reference {}, but differs from it in column {}. If the \
+             rows are separate settlements, give each its own reference",
+            old.line,
+            quoted(reference),
+            quoted(&self.layout.title(index))
+        );
+        if !self.layout.is_unread(index) {
+            return Err(UnreadableFile::at(row.line, format!("the row {why}")));
+        }
+        let why = format!("is not read, so its row {why}");
+        self.question.get_or_insert_with(|| self.layout.question(row, index, &why, &["reference"]));
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Option<FileQuestion> {
+        self.question
+    }
+}
+
+const fn low_bits(hash: u64) -> u16 {
+    let [low, high, ..] = hash.to_le_bytes();
+    u16::from_le_bytes([low, high])
+}

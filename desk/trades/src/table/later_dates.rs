@@ -1,0 +1,97 @@
+//! Detects possible future settlement dates in unmapped columns, remarks and titles.
+
+use super::columns::TableColumn::SettlementDate;
+use super::facts::RowFacts;
+use super::unmapped_columns::{ColumnTopic, SETTLING, UnreadColumn};
+use super::words::{WordList, words_of};
+use crate::date;
+use crate::number::is_digits;
+
+/// The maximum number of words in a date, as in `15 de enero de 2027`.
+const DATE_WORDS_MAX: usize = 5;
+/// A plain number is treated as a date only if that date is at most this many days ahead.
+const NEAR_DAYS: i64 = 60;
+/// A date without a year is treated as a future date if it is at most this many days ahead.
+const HALF_YEAR_DAYS: i64 = 183;
+const DAYS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
+
+/// Returns every sequence of up to `words_max` consecutive words in `text`, shortest first.
+pub(super) fn phrases(text: &str, words_max: usize) -> Vec<String> {
+    let is_gap = |it: char| it.is_whitespace() || matches!(it, ':' | '=' | ';' | '(' | ')' | '[' | ']' | '"');
+    let words: Vec<&str> = text.split(is_gap).filter(|word| !word.is_empty()).collect();
+    let runs = (1..=words_max).flat_map(|length| words.windows(length));
+    runs.map(|run| run.join(" ").trim_matches([',', '.']).to_owned()).collect()
+}
+
+/// The parts of a text that may be dates.
+pub(super) fn date_phrases(text: &str) -> Vec<String> {
+    let has_digit = |text: &str| text.contains(|it: char| it.is_ascii_digit());
+    if !has_digit(text) {
+        return Vec::new();
+    }
+    let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
+    let mut all = phrases(&without_times.join(" "), DATE_WORDS_MAX);
+    // Numbers that are separated only by spaces are not a date.
+    let is_joined = |phrase: &str| {
+        phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
+    };
+    all.retain(|phrase| has_digit(phrase) && is_joined(phrase));
+    all
+}
+
+/// Whether a value is a settlement period, such as `T+2` or `30 days`.
+pub(super) fn is_period(value: &str) -> bool {
+    let cycle = value.strip_prefix(['T', 't', 'J', 'D']).and_then(|rest| rest.trim_start().strip_prefix('+'));
+    let unit = value.trim_start_matches(|it: char| it.is_ascii_digit());
+    let is_count = unit.len() < value.len() && !value.starts_with('0');
+    cycle.is_some_and(|days| days.trim() != "0")
+        || (is_count && unit.starts_with(' ') && words_of(unit).last().is_some_and(|word| DAYS.has(word)))
+}
+
+impl RowFacts<'_> {
+    pub(super) fn has_date(&self) -> bool {
+        self.layout.value(self.row, SettlementDate).is_some()
+    }
+
+    /// Whether a value may be a later settlement date. The heading matters only if it refers to a security's dates,
+    /// such as its maturity.
+    pub(super) fn may_be_later(&self, column: &UnreadColumn, value: &str) -> bool {
+        if column.has_far_dates || !value.contains(|it: char| it.is_ascii_digit()) {
+            return false;
+        }
+        if let Some(is_later) = self.is_later(value) {
+            return is_later;
+        }
+        let is_unknown = column.topic == ColumnTopic::Unknown && !column.has_codes;
+        let is_in_text = || {
+            value.contains(' ')
+                && !value.contains('%')
+                && SETTLING.is_in(value)
+                && date_phrases(value).iter().any(|phrase| self.is_later(phrase) == Some(true) || self.is_short(phrase))
+        };
+        (is_unknown && (self.is_short(value) || self.is_near_number(value))) || is_in_text()
+    }
+
+    /// Whether the row has no settlement date and `value` is a period, or a future date without a year.
+    fn is_short(&self, value: &str) -> bool {
+        let today = self.conventions.today;
+        let in_year = |year: i32| date::readings(&format!("{value} {year}"), today).ok()?[0];
+        let mut days = [today.year(), today.year() + 1].into_iter().filter_map(in_year);
+        let has_month = value.contains(char::is_alphabetic) && value.len() <= "15 September".len();
+        !self.has_date()
+            && (is_period(value)
+                || (has_month && days.any(|day| day > today && day.days_from(today) <= HALF_YEAR_DAYS)))
+    }
+
+    /// Whether `value` is a date in the near future, written as `270120` or as a spreadsheet's serial number.
+    fn is_near_number(&self, value: &str) -> bool {
+        let today = self.conventions.today;
+        let day = match value.len() {
+            _ if self.has_date() || !is_digits(value) => None,
+            5 => value.parse().ok().and_then(date::of_serial),
+            6 => date::readings(&format!("20{value}"), today).ok().and_then(|days| days[0]),
+            _ => None,
+        };
+        day.is_some_and(|day| day > today && day.days_from(today) <= NEAR_DAYS)
+    }
+}

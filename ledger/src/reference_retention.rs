@@ -1,0 +1,152 @@
+//! Retention of the items that can be committed only once: references, asset descriptions and settled terms.
+//!
+//! Before [`Protocol::REFERENCES`], these items are pruned together with the history. After its activation, they are
+//! retained from the point where the history then began, indefinitely unless a retention period is set. As with the
+//! history, pruning depends only on the log, so all replicas respond identically.
+//!
+//! Invariant: the start of the retained references never moves backwards, and is never later than the start of the
+//! retained history.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::entry::KEEP_HISTORY_MS_MIN;
+use crate::event::SettlementEvent;
+use crate::head::Head;
+use crate::history::{KeptHistory, Mark};
+use crate::protocol::Protocol;
+use crate::quantity::{LogTime, Sequence};
+
+/// The reference retention state: the retention period, and the boundary before which references have been pruned.
+#[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ReferenceMemory {
+    made_after_batch: u64,
+    keep_ms: Option<u64>,
+    beginning: Mark,
+    /// Tracks where the retained references would begin if only their own retention period applied.
+    aged: KeptHistory,
+}
+
+impl ReferenceMemory {
+    /// Starts reference retention after `batch`, indefinitely retaining the references still in `history` and all later
+    /// references.
+    #[must_use]
+    pub fn of(history: &KeptHistory, batch: u64) -> Self {
+        Self { made_after_batch: batch, keep_ms: None, beginning: history.beginning(), aged: KeptHistory::default() }
+    }
+
+    /// Returns the last batch that was sequenced before [`Protocol::REFERENCES`] was active.
+    #[must_use]
+    pub const fn made_after_batch(&self) -> u64 {
+        self.made_after_batch
+    }
+
+    /// Returns the boundary at which the retained references begin.
+    #[must_use]
+    pub const fn beginning(&self) -> Mark {
+        self.beginning
+    }
+
+    /// Returns the reference retention period in milliseconds of log time, or `None` if references are never pruned.
+    #[must_use]
+    pub const fn keep_ms(&self) -> Option<u64> {
+        self.keep_ms
+    }
+
+    /// Returns a copy with the retention period `keep_ms`, or `None` if that period is unchanged or too short.
+    #[must_use]
+    pub fn keeping(&self, keep_ms: Option<u64>) -> Option<Self> {
+        let is_allowed = keep_ms != self.keep_ms && keep_ms.is_none_or(|keep_ms| keep_ms >= KEEP_HISTORY_MS_MIN);
+        is_allowed.then(|| Self { keep_ms, ..self.clone() })
+    }
+
+    /// Records a batch, given as its number, first log position and log time. `history` must already include the batch.
+    pub fn advance(&mut self, batch: (u64, Sequence, LogTime), history: &KeptHistory) {
+        self.aged.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.keep_ms);
+        let allowed = std::cmp::min_by_key(self.aged.beginning(), history.beginning(), |mark| mark.batch);
+        if self.keep_ms.is_some() && allowed.batch > self.beginning.batch {
+            self.beginning = allowed;
+        }
+    }
+}
+
+/// The part of a ledger's history whose references have been pruned and can be used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ForgottenReferences {
+    /// The first batch whose references are still retained.
+    pub before_batch: u64,
+    /// An upper bound on the log time at which any pruned reference was used.
+    pub until: LogTime,
+}
+
+impl ForgottenReferences {
+    /// Describes pruned references that were used before batch `before_batch` and no later than `until`.
+    #[must_use]
+    pub const fn new(before_batch: u64, until: LogTime) -> Self {
+        Self { before_batch, until }
+    }
+
+    /// Describes the references that were pruned before `beginning`, or returns `None` if no transaction precedes it.
+    #[must_use]
+    pub fn before(beginning: Mark) -> Option<Self> {
+        (beginning.sequence > Sequence::default()).then_some(Self::new(beginning.batch, beginning.log_time))
+    }
+}
+
+/// The result of looking up a party's reference, as of one head.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReferenceStatus {
+    /// The head at which the lookup was made.
+    pub head: Head,
+    /// The event to which the party gave the reference, and the head after its batch.
+    pub found: Option<(SettlementEvent, Head)>,
+    /// If the reference identifies a proposal that has settled or been fully refunded, the event that closed the
+    /// proposal.
+    pub ended: Option<(SettlementEvent, Head)>,
+    /// The range of pruned references, if any. When set, a reference that was not found may still have been used.
+    pub forgotten: Option<ForgottenReferences>,
+}
+
+impl ReferenceStatus {
+    /// The status of a reference that is not found.
+    #[must_use]
+    pub const fn absent(head: Head, forgotten: Option<ForgottenReferences>) -> Self {
+        Self { head, found: None, ended: None, forgotten }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, clippy::arithmetic_side_effects, reason = "tests")]
+mod tests {
+    use super::*;
+
+    /// Adds one batch per second, retaining history for `history_seconds`. Returns the first retained batch of the
+    /// history and of the references.
+    fn run(
+        (history, memory): &mut (KeptHistory, ReferenceMemory),
+        batches: std::ops::Range<u64>,
+        history_seconds: Option<u64>,
+    ) -> (u64, u64) {
+        for batch in batches {
+            let place = (batch, Sequence::new(batch), LogTime::from_unix_millis(batch * 1_000));
+            history.advance_under(Protocol::NEWEST, place, place.2, history_seconds.map(|seconds| seconds * 1_000));
+            memory.advance(place, history);
+        }
+        (history.beginning().batch, memory.beginning().batch)
+    }
+
+    #[test]
+    fn references_outlast_history_by_their_period_and_never_go_before_it() {
+        let mut both = (KeptHistory::default(), ReferenceMemory::of(&KeptHistory::default(), 0));
+        assert_eq!(run(&mut both, 1..101, Some(10)), (90, 1));
+        assert_eq!(ForgottenReferences::before(both.1.beginning()), None);
+        assert_eq!((both.1.keeping(None), both.1.keeping(Some(9_999))), (None, None));
+        both.1 = both.1.keeping(Some(30_000)).unwrap();
+        assert_eq!(run(&mut both, 101..131, Some(10)), (120, 1), "nothing is pruned immediately");
+        assert_eq!(run(&mut both, 131..201, Some(10)), (190, 170));
+        assert_eq!(run(&mut both, 201..301, None), (190, 190));
+        both.1 = both.1.keeping(None).unwrap();
+        assert_eq!(run(&mut both, 301..401, Some(10)), (390, 190));
+    }
+}

@@ -1,0 +1,354 @@
+//! Fair queuing, which decides the order in which clients may pass submissions to a busy gateway.
+//!
+//! The gateway processes work in arrival order. It therefore receives only enough work to stay busy, and further
+//! submissions wait for a queue slot. Slots are small, so clients alternate. While the gateway's bulk lane is busy, a
+//! client that sends little and waits for each response bypasses the queue through the light lane, as long as there are
+//! few such clients.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::{Problem, wire};
+use seams::meters::Counter;
+use seams::stages::Stage;
+use seams::traces::Arrival;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+
+use crate::gateway::window::{LIGHT_PIECES_MAX, PIECE_BYTES, PIECES_MAX, Window};
+use crate::gateway::{GatewayOptions, Lane};
+
+/// The size of one queue slot, in pieces (a transaction or 4 KiB). The slot's last submission may exceed this limit.
+const TURN_PIECES_MAX: u32 = 64;
+/// The largest queue slot that may use the light lane, in pieces.
+const LIGHT_TURN_PIECES_MAX: u32 = 16;
+const _: () = assert!(TURN_PIECES_MAX < PIECES_MAX, "the gateway holds the queue slots of several clients at once");
+const _: () = assert!(
+    LIGHT_TURN_PIECES_MAX <= LIGHT_PIECES_MAX && LIGHT_PIECES_MAX < PIECES_MAX,
+    "a light slot fits its lane, which is the smaller one"
+);
+/// The time allowed for a submission: the default, and the longest that a client may request.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+const TIMEOUT_MAX: Duration = Duration::from_secs(300);
+/// The retry delay sent to clients that were not admitted in time.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// Grants permits for the gateway in the order in which they are requested.
+#[derive(Debug)]
+pub(super) struct Turns {
+    bulk: Arc<Semaphore>,
+    /// The number of free permits at which the bulk lane counts as busy, because it holds as much as the light lane
+    /// can. Until then there is no queue to bypass, and using one lane halves the number of bundles.
+    bulk_busy_at: usize,
+    light: Arc<Semaphore>,
+    /// The extra permits that the gateway's window has added to the bulk lane and the light lane.
+    added: Mutex<[usize; 2]>,
+    /// Limits the waiting pieces of unary requests to the number of transactions that the gateway may queue.
+    waiting: Semaphore,
+    waiting_max: usize,
+    /// Counts the submissions refused because no permits were available.
+    refused: Counter,
+}
+
+fn semaphore(pieces: u32) -> Semaphore {
+    Semaphore::new(usize::try_from(pieces).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS))
+}
+
+/// Whether the requester of a queue slot already has submissions in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    /// A single request, or a pipeline without pending submissions.
+    Idle,
+    /// A pipeline that already has submissions in flight.
+    Busy,
+}
+
+/// A part of a request that is admitted to the gateway as a unit.
+#[derive(Debug)]
+pub(super) struct Turn {
+    pub(super) submissions: Vec<wire::Submission>,
+    /// When the request arrived.
+    pub(super) arrived: Instant,
+    /// The protocol and the trace context of the request.
+    pub(super) arrival: Arrival,
+    /// The time by which every submission in the slot must have a result.
+    pub(super) deadline: Instant,
+}
+
+/// Permits for the gateway, returned when dropped.
+#[derive(Debug)]
+pub(super) struct TurnPermits {
+    permit: OwnedSemaphorePermit,
+    lane: Lane,
+}
+
+impl TurnPermits {
+    /// Splits off the permits for one submission. If the slot is larger than the lane's capacity, its last submissions
+    /// get only the remaining permits.
+    pub(super) fn split_for(&mut self, submission: &wire::Submission) -> Option<Self> {
+        let pieces = usize::try_from(pieces(submission)).unwrap_or(usize::MAX);
+        Some(Self { permit: self.permit.split(pieces.min(self.permit.num_permits()))?, lane: self.lane })
+    }
+
+    /// The lane that the permits are for.
+    pub(super) fn lane(&self) -> Lane {
+        self.lane
+    }
+}
+
+impl Turns {
+    /// Creates a queue with just enough permits to keep the gateway busy.
+    pub(super) fn new(gateway: &GatewayOptions) -> Self {
+        // a gateway that delays transactions for a benchmark does no work on them meanwhile, so it needs no limit
+        let bulk = semaphore(if gateway.delays.is_some() { u32::MAX } else { PIECES_MAX });
+        let light = semaphore(LIGHT_PIECES_MAX);
+        let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
+        Self {
+            bulk_busy_at: bulk.available_permits().saturating_sub(light.available_permits()),
+            bulk: Arc::new(bulk),
+            light: Arc::new(light),
+            added: Mutex::default(),
+            waiting: Semaphore::new(waiting_max),
+            waiting_max,
+            refused: Counter::default(),
+        }
+    }
+
+    /// Adjusts the lanes to the window. Permits that are in use are removed by a later call.
+    pub(super) fn resize(&self, window: Window) {
+        let mut added = self.added.lock().unwrap_or_else(PoisonError::into_inner);
+        let lanes = [(&self.bulk, window.extra_bulk_pieces), (&self.light, window.extra_light_pieces)];
+        for (added, (lane, wanted)) in added.iter_mut().zip(lanes) {
+            if wanted > *added {
+                lane.add_permits(wanted - std::mem::replace(added, wanted));
+            } else {
+                *added -= lane.forget_permits(*added - wanted);
+            }
+        }
+    }
+
+    /// Returns the number of pieces of unary requests that are waiting for permits.
+    pub(super) fn waiting_pieces(&self) -> u64 {
+        u64::try_from(self.waiting_max.saturating_sub(self.waiting.available_permits())).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the counter of submissions refused because no permits were available.
+    pub(super) const fn refused(&self) -> &Counter {
+        &self.refused
+    }
+
+    /// Waits for the permits of a queue slot.
+    ///
+    /// # Errors
+    /// Fails if the permits are not granted by the slot's deadline.
+    pub(super) fn acquire(
+        &self,
+        turn: &Turn,
+        kind: RequestKind,
+    ) -> impl Future<Output = Result<TurnPermits, Problem>> + Send + use<> {
+        let (pieces, deadline) = (turn.pieces(), turn.deadline);
+        assert!((1..=PIECES_MAX).contains(&pieces), "a slot needs at least one permit and at most all permits");
+        let is_light = kind == RequestKind::Idle && pieces <= LIGHT_TURN_PIECES_MAX;
+        let light = is_light.then(|| Arc::clone(&self.light));
+        let (bulk, busy_at) = (Arc::clone(&self.bulk), self.bulk_busy_at);
+        async move {
+            // Choose the lane only when the future is polled, because the caller may wait for its rate limit first.
+            let light = light.filter(|_| bulk.available_permits() <= busy_at);
+            if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
+                return Ok(TurnPermits { permit, lane: Lane::Light });
+            }
+            let began = Instant::now();
+            let acquired = timeout_at(deadline, bulk.acquire_many_owned(pieces)).await;
+            Stage::Admission.add_wait(began.elapsed());
+            match acquired {
+                Ok(Ok(permit)) => Ok(TurnPermits { permit, lane: Lane::Bulk }),
+                Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
+            }
+        }
+    }
+
+    /// Waits for the permits of a unary request. Unlike pipelines, these requests are unlimited in number, so their
+    /// queue is bounded.
+    ///
+    /// # Errors
+    /// If too many requests wait already, or there are no permits by the deadline.
+    pub(super) async fn acquire_bounded(&self, turn: &Turn) -> Result<TurnPermits, Problem> {
+        // Cap the weight so that a large group also fits in a short queue. The gateway enforces the exact transaction
+        // limit.
+        let pieces = turn.pieces().min(u32::try_from(self.waiting_max).unwrap_or(u32::MAX));
+        let _waiting = self.waiting.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
+        self.acquire(turn, RequestKind::Idle).await
+    }
+}
+
+impl Turn {
+    /// Returns the slot's weight in pieces, capped at the lane's capacity.
+    pub(super) fn pieces(&self) -> u32 {
+        self.submissions.iter().map(pieces).fold(0, u32::saturating_add).min(PIECES_MAX)
+    }
+}
+
+/// Splits a request into consecutive queue slots, and starts the request's timeout.
+pub(super) fn turns_of(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<Turn> {
+    let asked = Duration::from_millis(u64::from(request.timeout_ms));
+    let time_limit = if asked.is_zero() { TIMEOUT_DEFAULT } else { asked.min(TIMEOUT_MAX) };
+    let arrived = Instant::now();
+    let deadline = arrived + time_limit;
+    let mut turns: VecDeque<Turn> = VecDeque::new();
+    let mut taken = TURN_PIECES_MAX;
+    for submission in request.submissions {
+        if taken >= TURN_PIECES_MAX {
+            turns.push_back(Turn { submissions: Vec::new(), arrived, arrival: arrival.clone(), deadline });
+            taken = 0;
+        }
+        taken = taken.saturating_add(pieces(&submission));
+        turns.back_mut().expect("the first submission starts a slot").submissions.push(submission);
+    }
+    turns
+}
+
+/// Returns a submission's weight in pieces, capped at the lane's capacity.
+fn pieces(submission: &wire::Submission) -> u32 {
+    let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
+    let by_bytes = u32::try_from(bytes.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
+    let by_count = u32::try_from(submission.transactions.len()).unwrap_or(u32::MAX);
+    by_bytes.max(by_count).clamp(1, PIECES_MAX)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn request(submissions: usize, bytes: usize) -> wire::SubmitRequest {
+        let submission = wire::Submission { tag: 1, transactions: vec![Bytes::from(vec![0; bytes])] };
+        wire::SubmitRequest { submissions: vec![submission; submissions], timeout_ms: 1_000 }
+    }
+
+    #[tokio::test]
+    async fn a_request_is_split_into_turns_without_loss() {
+        for (submissions, bytes, turns, largest) in
+            [(1, 10, 1, 1), (64, 10, 1, 64), (65, 10, 2, 64), (3, 160_000, 2, 2)]
+        {
+            let cut = turns_of(request(submissions, bytes), &Arrival::default());
+            let sizes: Vec<usize> = cut.iter().map(|turn| turn.submissions.len()).collect();
+            assert_eq!((sizes.len(), sizes.iter().max(), sizes.iter().sum()), (turns, Some(&largest), submissions));
+        }
+        assert!(turns_of(request(0, 0), &Arrival::default()).is_empty());
+    }
+
+    fn turn(bytes: usize) -> Turn {
+        turns_of(request(1, bytes), &Arrival::default()).pop_front().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lane_follows_the_window_even_while_its_permits_are_in_use() {
+        let (turns, all, mut wide) = (Turns::new(&GatewayOptions::default()), turn(4 << 20), Window::default());
+        wide.extra_bulk_pieces = 1_000;
+        turns.resize(wide);
+        let held = [(); 2].map(|()| turns.acquire(&all, RequestKind::Busy).now_or_never().unwrap().unwrap());
+        turns.resize(Window::default());
+        assert_eq!(turns.bulk.available_permits(), 0);
+        drop(held);
+        turns.resize(Window::default());
+        assert_eq!(turns.bulk.available_permits(), 768);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn permits_are_granted_in_order_until_the_deadline() {
+        let turns = Turns::new(&GatewayOptions::default());
+        let (all, little) = (turn(100 * 1024 * 1024), turn(10));
+        let mut held = turns.acquire(&all, RequestKind::Busy).await.unwrap();
+        let mut first = turns.acquire(&little, RequestKind::Busy).boxed();
+        assert!((&mut first).now_or_never().is_none());
+        let late = turns.acquire(&all, RequestKind::Busy).boxed();
+        drop(held.split_for(&little.submissions[0]).unwrap());
+        drop(first.await.unwrap());
+        assert_eq!(late.await.unwrap_err().kind, proto::ProblemKind::Overloaded);
+        drop(held);
+        turns.acquire(&all, RequestKind::Busy).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_oversized_turn_holds_all_permits_until_its_parts_are_answered() {
+        let turns = Turns::new(&GatewayOptions::default());
+        let (little, huge) = (request(63, 10), request(1, 100 * 1024 * 1024));
+        let submissions = [little.submissions, huge.submissions].concat();
+        let heavy =
+            turns_of(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default()).pop_front().unwrap();
+        let mut permits = turns.acquire(&heavy, RequestKind::Busy).await.unwrap();
+        let mut parts: Vec<TurnPermits> =
+            heavy.submissions.iter().map(|part| permits.split_for(part).unwrap()).collect();
+        drop(permits);
+        assert!(turns.acquire(&turn(10), RequestKind::Busy).now_or_never().is_none());
+        let last = parts.pop().unwrap();
+        drop(parts);
+        assert!(turns.acquire(&turn(700 * PIECE_BYTES), RequestKind::Busy).now_or_never().is_none());
+        drop(last);
+        turns.acquire(&heavy, RequestKind::Busy).now_or_never().unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_requests_overtake_the_queue_until_the_light_lane_is_full() {
+        let turns = Turns::new(&GatewayOptions::default());
+        let (all, little) = (turn(100 * 1024 * 1024), turn(10));
+        let held = turns.acquire(&all, RequestKind::Idle).await.unwrap();
+        assert_eq!(held.lane(), Lane::Bulk);
+        let mut light = Vec::new();
+        for _ in 0..LIGHT_PIECES_MAX {
+            light.push(turns.acquire(&little, RequestKind::Idle).now_or_never().unwrap().unwrap());
+        }
+        assert!(light.iter().all(|permits| permits.lane() == Lane::Light));
+        assert!(turns.acquire(&little, RequestKind::Idle).now_or_never().is_none());
+        light.pop();
+        assert!(turns.acquire(&little, RequestKind::Busy).now_or_never().is_none());
+        assert!(turns.acquire(&turn(100_000), RequestKind::Idle).now_or_never().is_none());
+        turns.acquire(&little, RequestKind::Idle).now_or_never().unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_light_lane_is_used_only_while_the_bulk_lane_is_busy() {
+        let turns = Turns::new(&GatewayOptions::default());
+        let take = async |kind| turns.acquire(&turn(10), kind).await.unwrap();
+        let asked_early = turns.acquire(&turn(10), RequestKind::Idle);
+        let mut held = Vec::new();
+        for (_, kind) in (0..LIGHT_PIECES_MAX).zip([RequestKind::Idle, RequestKind::Busy].into_iter().cycle()) {
+            held.push(take(kind).await);
+        }
+        assert!(held.iter().all(|permits| permits.lane() == Lane::Bulk));
+        assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Light);
+        assert_eq!(take(RequestKind::Busy).await.lane(), Lane::Bulk);
+        assert_eq!(asked_early.await.unwrap().lane(), Lane::Light);
+        held.pop();
+        assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Bulk);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn single_requests_are_refused_when_too_many_wait() {
+        let turns = Turns::new(&GatewayOptions::default());
+        let (all, much) = (turn(100 * 1024 * 1024), turn(250_000));
+        let held = turns.acquire(&all, RequestKind::Busy).await.unwrap();
+        let mut waiting = Vec::new();
+        let refused = loop {
+            let mut wait = turns.acquire_bounded(&much).boxed();
+            match (&mut wait).now_or_never() {
+                None => waiting.push(wait),
+                Some(permits) => break permits.unwrap_err(),
+            }
+        };
+        assert_eq!(refused.kind, proto::ProblemKind::Overloaded);
+        let waiting_max = GatewayOptions::default().queued_transactions_max;
+        assert_eq!(waiting.len(), waiting_max / usize::try_from(much.pieces()).unwrap());
+        waiting.pop();
+        drop(held);
+        for wait in waiting {
+            wait.await.unwrap();
+        }
+        let short = Turns::new(&GatewayOptions { queued_transactions_max: 100, ..GatewayOptions::default() });
+        short.acquire_bounded(&all).now_or_never().unwrap().unwrap();
+    }
+}

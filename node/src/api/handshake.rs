@@ -1,0 +1,77 @@
+//! Responds to [handshakes](crate::greeting), and forwards all other internal calls to the replica.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use ledger::identifier::canonical_bytes;
+use seams::{BoxFuture, CallError, Duplex, Method, Service};
+
+use super::Api;
+use crate::handshake::{GREETING_TIMEOUT, Greeting, StartupStage};
+use crate::peer_request::PeerRequest;
+use crate::replica::{Freshness, Replica};
+
+/// How long a handshake waits for a majority to confirm that its content is current.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+const _: () = assert!(
+    CONFIRM_TIMEOUT.as_millis() < GREETING_TIMEOUT.as_millis(),
+    "a handshake must complete before its caller times out"
+);
+
+impl Api {
+    async fn greeting(self) -> Greeting {
+        let info = self.info();
+        let stage = match self.replica() {
+            Err(_) if info.fresh => StartupStage::Fresh,
+            Err(_) => StartupStage::Opening,
+            Ok(replica) => stage(replica).await,
+        };
+        Greeting { node: info.node, cluster: info.identity.cluster, stage, http_address: info.http_address.clone() }
+    }
+}
+
+/// Returns the startup stage of a node whose replica is running.
+async fn stage(replica: &Replica) -> StartupStage {
+    let status = replica.sequencer().status();
+    if status.members.voters.is_empty() {
+        return StartupStage::Uninitialized;
+    }
+    // The initial membership is the first entry of the log.
+    let begins = status.last_log.is_none_or(|last| last == 0);
+    if begins && status.leader.is_none() && status.members.voters.contains_key(&status.id) {
+        return StartupStage::Founded;
+    }
+    let confirmed = replica.await_freshness(Freshness::Linearizable, CONFIRM_TIMEOUT).await.is_ok();
+    StartupStage::Member { registered: replica.state().configuration().nodes, confirmed }
+}
+
+/// Serves internal calls. Handshakes are handled here, and all other calls go to the replica once it is running.
+impl Service for Api {
+    fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let refused = match (PeerRequest::decode(method, &body), self.replica()) {
+            (PeerRequest::Greeting, replica) | (PeerRequest::Governed | PeerRequest::Lineage, replica @ Err(_)) => {
+                if let Ok(replica) = replica {
+                    replica.peers().handle_introduction(&body);
+                }
+                let greeting = self.clone().greeting();
+                return async move { Ok(canonical_bytes(&greeting.await).into()) }.boxed();
+            }
+            (request, Ok(replica)) => return replica.serve(method, request, body),
+            (_, Err(problem)) => CallError::Refused {
+                code: problem.kind.code(),
+                message: problem.message,
+                retry_after: problem.retry_after,
+            },
+        };
+        let probed = self.integrity().filter(|_| method == Method::Status).and_then(|it| it.answer_probe(body));
+        probed.unwrap_or_else(|| std::future::ready(Err(refused)).boxed())
+    }
+
+    fn accept(&self, method: Method, duplex: Duplex) {
+        // without a replica, the caller sees the stream end and opens a new one
+        if let Ok(replica) = self.replica() {
+            replica.accept(method, duplex);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Monitors the connectivity that a node needs in order to settle: to the leader, and to enough validators.
+//!
+//! Heartbeats show only that the leader can connect to this node. So every node probes the other members once a second, and keeps
+//! the results in [`links`]. While the leader does not respond, [`relay`] sends writes and linearizable reads through a member
+//! that reaches it. The members that respond are also the standby validators of this node's pool. If neither helps, [`detector`]
+//! decides whether the node fails readiness or only warns.
+//!
+//! Probes need no client traffic and write nothing to the log. A node of release 0.3.0 responds to them without a report, so it is
+//! never chosen as a relay. It can be the leader behind a relay, and a standby validator.
+
+mod links;
+mod relay;
+mod detector;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::Party;
+use seams::{Address, Method, Transport};
+use sequencer::{Members, NodeId};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use validator::CertificateSupply;
+
+use self::detector::{FaultDetector, PathSample, REPORT_LIFETIME, SAMPLE_INTERVAL};
+use self::links::Links;
+use self::relay::RelayRequest;
+use crate::message_prefix::Mark;
+use crate::peers::Peers;
+use crate::replica::Replica;
+
+pub(crate) use self::detector::{Impact, PathFault, PathFaults};
+
+/// The prefix of a [`ConnectivityRequest`] and of its response.
+pub(crate) const MARK: Mark = Mark(b"\xffpaths\xff\x01");
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout of a probe, unless the timers allow for very long round trips.
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) enum PathRequest {
+    /// Asks for a [`PathReport`]. It includes the sender's own state, for a receiver that cannot connect to any peer.
+    Probe {
+        can_settle: bool,
+    },
+    Relay(RelayRequest),
+}
+
+/// The response to a probe.
+#[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
+struct PathReport {
+    can_settle: bool,
+    /// The members that responded to the reporting node's latest probe.
+    reaches: Vec<NodeId>,
+}
+
+/// A node's connectivity state, and the [`Transport`] that routes around a broken link to the leader. Clones share the
+/// state.
+#[derive(Debug, Clone)]
+pub struct Paths(Arc<PathsInner>);
+
+#[derive(Debug)]
+struct PathsInner {
+    peers: Peers,
+    links: watch::Sender<Links>,
+    detector: Mutex<FaultDetector>,
+    relayed_calls: AtomicU64,
+}
+
+impl Paths {
+    pub(crate) fn new(peers: Peers) -> Self {
+        let (links, detector, relayed_calls) = Default::default();
+        Self(Arc::new(PathsInner { peers, links, detector, relayed_calls }))
+    }
+
+    /// The number of calls that this node has sent to the leader through another node.
+    #[must_use]
+    pub fn relayed_calls(&self) -> u64 {
+        self.0.relayed_calls.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node could connect to a majority of the voters, counting itself, when it last probed them.
+    pub(crate) fn reaches_majority(&self, members: &Members) -> bool {
+        let links = self.0.links.borrow();
+        members.voters.keys().filter(|node| !links.is_down(**node)).count() * 2 > members.voters.len()
+    }
+
+    /// For how long a member's response to this node's probes is overdue.
+    pub(crate) fn unreachable_for(&self, node: NodeId) -> Duration {
+        self.0.links.borrow().silence(node).saturating_sub(PROBE_INTERVAL)
+    }
+
+    /// Returns the connectivity faults that have lasted long enough to be reported.
+    pub(crate) fn faults(&self) -> PathFaults {
+        self.detector().faults(Instant::now())
+    }
+
+    /// Responds to a probe or a relay request. The response to an unknown request is empty.
+    pub(crate) async fn answer(&self, request: Option<PathRequest>) -> Bytes {
+        match request {
+            Some(PathRequest::Probe { can_settle }) => {
+                if can_settle {
+                    self.detector().record_settling_peer(Instant::now());
+                }
+                let reaches = self.0.links.borrow().reached();
+                MARK.encode(&PathReport { can_settle: self.detector().can_settle(), reaches })
+            }
+            Some(PathRequest::Relay(request)) => MARK.encode(&request.deliver(&self.0.peers).await),
+            None => Bytes::new(),
+        }
+    }
+
+    fn detector(&self) -> MutexGuard<'_, FaultDetector> {
+        self.0.detector.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Replica {
+    /// Whether enough validators are usable to certify a bundle, counting this node and its standby validators. It makes no call.
+    #[must_use]
+    pub fn can_get_certificates(&self) -> bool {
+        !matches!(self.pool().supply(&self.state().configuration().validators), CertificateSupply::Insufficient { .. })
+    }
+}
+
+/// Monitors connectivity to the leader and the validators, and measures the round trips to the members. Never returns.
+pub(crate) async fn monitor(replica: Replica) {
+    let sampling = async {
+        loop {
+            let sample = sample(&replica);
+            replica.paths().detector().record(sample, Instant::now());
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    };
+    futures::future::join(sampling, probe_members(&replica)).await;
+}
+
+async fn probe_members(replica: &Replica) {
+    loop {
+        let members = replica.sequencer().status().members;
+        replica.round_trips().retain(&members);
+        replica.paths().0.links.send_modify(|links| links.retain(&members));
+        for (node, at) in members.all().filter(|(node, _)| *node != replica.id()) {
+            // not awaited, so that an unresponsive member delays no other probe
+            drop(seams::tasks::spawn(probe(replica.clone(), node, at.clone())));
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+async fn probe(replica: Replica, node: NodeId, at: Address) {
+    let (paths, sent) = (replica.paths(), Instant::now());
+    let request = MARK.encode(&PathRequest::Probe { can_settle: paths.detector().can_settle() });
+    let timeout = PROBE_TIMEOUT_MIN.max(replica.sequencer().options().rtt_max() * 4);
+    let response = paths.0.peers.call_node(node, &at, Method::Status, request, timeout).await;
+    let report = response.map(|response| MARK.decode::<PathReport>(&response).unwrap_or_default());
+    if report.as_ref().is_ok_and(|report| report.can_settle) {
+        paths.detector().record_settling_peer(sent);
+    }
+    let round_trip = report.is_ok().then(|| sent.elapsed());
+    if paths.0.links.send_if_modified(|links| links.record(node, sent, report.map(|report| report.reaches))) {
+        replica.round_trips().record(node, round_trip);
+    }
+}
+
+/// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
+fn sample(replica: &Replica) -> Option<PathSample> {
+    let (sequencer, configuration) = (replica.sequencer(), replica.state().configuration());
+    replica.pool().set_standbys(standbys(replica, configuration.nodes));
+    let supply = replica.pool().check_supply(&configuration.validators);
+    let status = sequencer.status();
+    if !status.members.voters.contains_key(&status.id) || replica.state().awaits_governors() {
+        return None;
+    }
+    let leader = status.leader.filter(|_| sequencer.is_led());
+    let leader = leader.map(|it| (it.id, replica.paths().0.links.borrow().route(it.id)));
+    Some(PathSample { leader, is_leader_running: sequencer.has_heard_leader_within(REPORT_LIFETIME), supply })
+}
+
+/// The keys and addresses of the other members, except those that do not respond.
+fn standbys(replica: &Replica, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
+    if is_planted(Flaw::NoPeerCertificates) {
+        return Vec::new();
+    }
+    let is_usable = |node: NodeId| node != replica.id() && !replica.paths().0.links.borrow().is_down(node);
+    let usable = keys.into_iter().filter(|(node, _)| is_usable(*node));
+    usable.filter_map(|(node, key)| Some((key, replica.peers().address_of(node)?))).collect()
+}

@@ -1,0 +1,484 @@
+//! The ledger as the sequencer's state machine: applies entries and reports their outcomes.
+//!
+//! Invariant: the position of the last entry is stored together with its effects, so a restart resumes exactly after what is
+//! stored. Background flushes write net changes; the first one that fails stops the node.
+
+mod lookahead;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flaws::{Flaw, is_planted};
+use ledger::parallel::{Parallel, Serial};
+use ledger::{Head, Party};
+use seams::priority::Priority;
+use seams::stages::Stage;
+use seams::{Compute, Entropy};
+use sequencer::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, Members, NodeId};
+use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
+use storage::{Manifest, SnapshotSink, SnapshotSource};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use validator::check::Cores;
+
+use self::lookahead::Lookahead;
+use crate::peers::AppliedCluster;
+use crate::transaction_metrics::TransactionMetrics;
+
+/// Receives every applied entry in log order. An observer runs on the applying thread, and must not block.
+pub trait Observer: Send + Sync + 'static {
+    /// Called after the log entry at `index` was applied. `began` is the time at which applying started.
+    fn applied(&self, index: u64, entry: &AppliedEntry, began: Instant);
+}
+
+/// The ledger's state behind the sequencer's interface.
+pub struct LedgerMachine {
+    state: Arc<LedgerState>,
+    compute: Arc<dyn Compute>,
+    observer: Arc<dyn Observer>,
+    membership: Mutex<Bytes>,
+    heads: watch::Sender<Head>,
+    attestations: watch::Sender<u64>,
+    cluster: watch::Sender<Arc<AppliedCluster>>,
+    entropy: Arc<dyn Entropy>,
+    flush: Arc<BackgroundFlush>,
+    lookahead: Arc<Lookahead>,
+    /// The index after the last entry that this process has applied.
+    next_index: AtomicU64,
+    metrics: Arc<TransactionMetrics>,
+}
+
+#[derive(Debug)]
+struct BackgroundFlush {
+    /// The amount of unflushed changes at which the next flush starts, as a percentage of the nominal flush threshold.
+    threshold: AtomicUsize,
+    running: AtomicBool,
+    fault: Mutex<Option<MachineFault>>,
+}
+
+/// The range from which each flush threshold is drawn at random, as a percentage of the nominal threshold. All replicas
+/// accumulate the same rows, so with a fixed threshold they would flush simultaneously and none would run at full
+/// speed.
+const FLUSH_THRESHOLD: std::ops::Range<usize> = 70..130;
+/// The amount of unflushed changes at which applying waits for the running flush, as a percentage of the nominal flush
+/// threshold.
+const FILL_PERCENT_MAX: usize = 220;
+const _: () = assert!(
+    FLUSH_THRESHOLD.end < FILL_PERCENT_MAX,
+    "a background flush starts before applying has to wait for one"
+);
+/// An entry up to this size, a full bundle of unbatched transactions, is applied by one thread. Preparing, resolving and hashing
+/// in parallel would each wake other threads for less than a millisecond of work.
+const SERIAL_BYTES_MAX: usize = 96 * 1024;
+/// An entry up to this size, about forty transactions, is not worth preparing in advance on a worker thread.
+pub const INLINE_BYTES_MAX: usize = 16 * 1024;
+/// The maximum admission delay per bundle, reached just before applying would have to wait for a flush.
+const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
+/// The maximum number of entries whose certificates are verified together. It is small enough for the state to cache
+/// the certificates of several validators.
+const VERIFIED_TOGETHER_MAX: usize = 32;
+/// A replica that gets this many entries at once is catching up. It applies them at a reduced priority, because commits need only
+/// its log.
+const BACKLOG_ENTRIES_MIN: usize = 128;
+
+/// How long a gateway holds back each bundle while flushes fall behind. The delay grows with the cube of the excess, so that the rate
+/// settles at what the disk can take.
+pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
+    let excess = memory_percent.min(FILL_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD.end)?;
+    let percent = u32::try_from(100 * excess / (FILL_PERCENT_MAX - FLUSH_THRESHOLD.end)).ok()?;
+    Some(ADMISSION_DELAY_MAX * percent.pow(3) / 1_000_000)
+}
+
+/// Runs `work` serially for a small entry, and in parallel for a large entry.
+fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
+    if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&Cores(compute)) }
+}
+
+fn yield_if<T: Send>(yields: bool, work: impl FnOnce() -> T + Send) -> T {
+    if yields { Priority::Reduced.run(work) } else { work() }
+}
+
+impl BackgroundFlush {
+    fn new(entropy: &dyn Entropy) -> Self {
+        Self {
+            threshold: AtomicUsize::new(draw_threshold(entropy)),
+            running: AtomicBool::new(false),
+            fault: Mutex::default(),
+        }
+    }
+}
+
+fn draw_threshold(entropy: &dyn Entropy) -> usize {
+    let drawn = usize::try_from(seams::next_u64(entropy) >> 32).expect("32 bits fit");
+    FLUSH_THRESHOLD.start + drawn % FLUSH_THRESHOLD.len()
+}
+
+impl fmt::Debug for LedgerMachine {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("LedgerMachine").field("state", &self.state).finish_non_exhaustive()
+    }
+}
+
+impl LedgerMachine {
+    /// Wraps a ledger state as a state machine.
+    ///
+    /// # Errors
+    /// If the stored position cannot be read.
+    pub fn new(
+        state: Arc<LedgerState>,
+        compute: Arc<dyn Compute>,
+        observer: Arc<dyn Observer>,
+        entropy: Arc<dyn Entropy>,
+        metrics: Arc<TransactionMetrics>,
+        inline_bytes_max: usize,
+    ) -> Result<Self, MachineFault> {
+        let membership = read_position(state.position())?.map(|applied| applied.membership).unwrap_or_default();
+        let heads = watch::Sender::new(state.head());
+        let attestations = watch::Sender::new(state.proof_status().attestations);
+        let flush = Arc::new(BackgroundFlush::new(&*entropy));
+        let membership = Mutex::new(membership);
+        let cluster = watch::Sender::new(Arc::new(applied_cluster(&state)?));
+        let lookahead = Lookahead::new(Arc::clone(&state), Arc::clone(&compute), inline_bytes_max);
+        Ok(Self {
+            state,
+            compute,
+            observer,
+            membership,
+            heads,
+            attestations,
+            cluster,
+            entropy,
+            flush,
+            lookahead,
+            next_index: AtomicU64::new(0),
+            metrics,
+        })
+    }
+
+    /// Watches the newest head.
+    #[must_use]
+    pub fn heads(&self) -> watch::Receiver<Head> {
+        self.heads.subscribe()
+    }
+
+    /// Watches the number of attestations.
+    #[must_use]
+    pub fn attestations(&self) -> watch::Receiver<u64> {
+        self.attestations.subscribe()
+    }
+
+    /// Watches the cluster configuration as of the last applied entry.
+    #[must_use]
+    pub fn cluster(&self) -> watch::Receiver<Arc<AppliedCluster>> {
+        self.cluster.subscribe()
+    }
+
+    fn publish_cluster(&self) -> Result<(), MachineFault> {
+        self.cluster.send_replace(Arc::new(applied_cluster(&self.state)?));
+        Ok(())
+    }
+
+    /// Checks that a membership change on a governed ledger only moves towards the voters that the governors signed.
+    /// Raft has used the entry since it was appended, so a replica cannot skip an invalid change and stops instead.
+    fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
+        let Some(settings) = self.state.governed_settings().filter(|_| !is_planted(Flaw::VotersUnchecked)) else {
+            return Ok(());
+        };
+        let after = next.members().ok_or_else(|| MachineFault::new("the membership in a log entry cannot be read"))?;
+        let before = &self.cluster.borrow().members;
+        let Some(what) = unsigned_difference(before, &after, &settings.voters) else { return Ok(()) };
+        Err(MachineFault::new(format!(
+            "log entry {} {what}, which the governors have not signed. Treat the key of node {} as stolen, keep every \
+             data directory as evidence, and restore the ledger from a backup",
+            next.last, next.last.node
+        )))
+    }
+
+    fn apply_all(&self, entries: &[CommittedEntry]) -> Result<Vec<Bytes>, MachineFault> {
+        let mut answers = Vec::with_capacity(entries.len());
+        let (is_catching_up, ahead) = (entries.len() >= BACKLOG_ENTRIES_MIN, lookahead::ENTRIES_MAX / 2);
+        for group in entries.chunks(VERIFIED_TOGETHER_MAX) {
+            if group.len() > 1 {
+                self.state.verify_certificates(
+                    group.iter().filter_map(|entry| content(entry, self.lookahead.inline_bytes_max)),
+                );
+            }
+            for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
+                // a node that restarts or lags did not prepare these entries when they were appended
+                for later in entries.iter().skip(answers.len() + 1).take(step.len() - 1 + ahead) {
+                    if let EntryKind::Entry(bytes) = &later.kind {
+                        self.lookahead.schedule(later.id.index, bytes);
+                    }
+                }
+                let apply = |entry: &CommittedEntry| self.apply_one(entry.clone()).map(|answer| answers.push(answer));
+                yield_if(is_catching_up, || step.iter().try_for_each(apply))?;
+            }
+        }
+        if self.state.memory_percent() >= FILL_PERCENT_MAX {
+            self.await_room();
+        }
+        self.flush_if_due()?;
+        Ok(answers)
+    }
+
+    fn apply_one(&self, committed: CommittedEntry) -> Result<Bytes, MachineFault> {
+        let CommittedEntry { id, kind } = committed;
+        let is_membership = matches!(kind, EntryKind::Membership(_));
+        let entry = match kind {
+            EntryKind::Blank => None,
+            EntryKind::Membership(membership) => {
+                self.check_members(Applied { last: id, membership: membership.clone() })?;
+                *self.membership.lock().expect("no holder panics") = membership;
+                None
+            }
+            EntryKind::Entry(bytes) => Some(bytes),
+        };
+        let position = self.position(id);
+        let began = Instant::now();
+        let before = self.state.head();
+        let applied = with_threads(&*self.compute, entry.as_ref().map_or(0, Bytes::len), |threads| {
+            self.apply_to_state(threads, id.index, entry.as_ref(), &position)
+        });
+        let applied = applied.map_err(machine_fault)?;
+        debug_assert_eq!(self.state.position(), Some(position), "an entry's position is stored with its effects");
+        if is_membership
+            || matches!(applied.result, EntryResult::Configured { changed: true } | EntryResult::RegistryUpdated)
+        {
+            self.publish_cluster()?;
+        }
+        Ok(self.publish(id.index, &before, &applied, began))
+    }
+
+    fn apply_to_state(
+        &self,
+        threads: &dyn Parallel,
+        index: u64,
+        entry: Option<&Bytes>,
+        position: &Bytes,
+    ) -> Result<AppliedEntry, StateFault> {
+        if let Some(prepared) = entry.and_then(|bytes| self.lookahead.take(index, bytes))
+            && let Some((applied, decoded)) = self.state.apply_prepared(threads, prepared, position)?
+        {
+            self.lookahead.retire(decoded);
+            return Ok(applied);
+        }
+        self.state.apply(threads, index, entry.map(AsRef::as_ref), position.clone())
+    }
+
+    fn position(&self, last: EntryId) -> Bytes {
+        Applied { last, membership: self.membership.lock().expect("no holder panics").clone() }.encode()
+    }
+
+    /// Notifies the watchers and the observer of an applied entry. Returns the response for the entry's proposer.
+    fn publish(&self, index: u64, before: &Head, applied: &AppliedEntry, began: Instant) -> Bytes {
+        assert_advances(before, applied);
+        self.next_index.store(index + 1, Ordering::Relaxed);
+        self.record_metrics(applied, began);
+        if let EntryResult::Attested(Ok(Some(alarm))) = &applied.result {
+            tracing::error!(batch = alarm.batch, words = alarm.words, "ALARM: a prover's attestation reports an error");
+        }
+        self.attestations.send_if_modified(|count| {
+            let changed = matches!(&applied.result, EntryResult::Attested(Ok(_)));
+            *count += u64::from(changed);
+            changed
+        });
+        self.heads.send_if_modified(|head| {
+            let changed = *head != applied.head;
+            *head = applied.head;
+            changed
+        });
+        // the head is published before the observer responds to clients, because a client may submit again immediately
+        // and rely on that head
+        self.observer.applied(index, applied, began);
+        answer(applied)
+    }
+
+    fn record_metrics(&self, applied: &AppliedEntry, began: Instant) {
+        match &applied.result {
+            EntryResult::Applied { batch, .. } => {
+                self.metrics.stages.apply.record(began.elapsed());
+                self.metrics.applied(batch.as_ref().map_or(&[], |batch| batch.records.as_slice()));
+            }
+            EntryResult::PassedOver(_) => self.metrics.applied(&[]),
+            EntryResult::Configured { .. }
+            | EntryResult::Attested(_)
+            | EntryResult::RegistryUpdated
+            | EntryResult::Nothing => {}
+        }
+    }
+
+    /// Blocks until the running flush has finished and the next flush has begun. The next flush also runs on another
+    /// thread.
+    fn await_room(&self) {
+        let _activity = Stage::Apply.activity("waiting for a flush");
+        let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
+        let (made_room, room) = mpsc::channel();
+        self.compute.execute(Box::new(move || {
+            // the receiver is dropped once applying has resumed
+            if let Err(fault) = state.flush_for_room(&|| made_room.send(()).unwrap_or_default()) {
+                *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
+            }
+        }));
+        // without a message, the flush has failed or the node is stopping
+        room.recv().unwrap_or_default();
+    }
+
+    /// Starts a flush in the background if one is due.
+    fn flush_if_due(&self) -> Result<(), MachineFault> {
+        if let Some(fault) = self.flush.fault.lock().expect("no holder panics").clone() {
+            return Err(fault);
+        }
+        let fill = self.state.fill_percent();
+        let is_due = fill >= self.flush.threshold.load(Ordering::Relaxed) || self.state.is_sealed();
+        if is_due && !self.flush.running.swap(true, Ordering::AcqRel) {
+            self.flush.threshold.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
+            let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
+            self.compute.execute(Box::new(move || {
+                // the applying thread or a snapshot may have flushed in the meantime
+                let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start || state.is_sealed();
+                // a flush that starts late already delays admission, so it does not yield
+                let is_late = state.memory_percent() >= FLUSH_THRESHOLD.end;
+                if is_due && let Err(fault) = yield_if(!is_late, || state.flush_paced()) {
+                    *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
+                }
+                let was_running = flush.running.swap(false, Ordering::AcqRel);
+                assert!(was_running, "one background flush runs at a time");
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the payload of an ordinary entry, unless it is longer than `bytes_max`.
+fn content(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
+    match &entry.kind {
+        EntryKind::Entry(bytes) if bytes.len() <= bytes_max => Some(bytes),
+        EntryKind::Entry(_) | EntryKind::Blank | EntryKind::Membership(_) => None,
+    }
+}
+
+/// Describes the first membership change that does not move towards the signed set of voters.
+fn unsigned_difference(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
+    let gains = |node: &NodeId| {
+        before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
+    };
+    let admitted = after.all().map(|(node, _)| node).find(|node| gains(node) && !signed.contains_key(node));
+    let removed = before.voters.keys().find(|node| !after.voters.contains_key(node) && signed.contains_key(node));
+    admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("removes voter {}", removed?)))
+}
+
+/// Asserts that an entry's head is consistent and has not moved backwards, before the head is published.
+fn assert_advances(before: &Head, applied: &AppliedEntry) {
+    let after = &applied.head;
+    assert!(after.batch >= before.batch && after.size >= before.size, "an entry never moves the head backwards");
+    if let EntryResult::Applied { batch: Some(batch), .. } = &applied.result {
+        assert_eq!(batch.head, *after, "a batch ends with the head that is published");
+        let end = batch.records.last().map(|record| record.sequence.plus(1));
+        assert_eq!(end, Some(after.size), "a head covers the outcomes that are returned with it");
+    }
+}
+
+/// Encodes the response to the proposer as one byte, which is 1 if the entry changed anything.
+fn answer(applied: &AppliedEntry) -> Bytes {
+    let changed = match &applied.result {
+        EntryResult::Applied { batch, .. } => batch.is_some(),
+        EntryResult::Configured { changed } => *changed,
+        EntryResult::Attested(kept) => kept.is_ok(),
+        EntryResult::PassedOver(_) | EntryResult::RegistryUpdated | EntryResult::Nothing => false,
+    };
+    Bytes::from(vec![u8::from(changed)])
+}
+
+fn machine_fault(fault: StateFault) -> MachineFault {
+    MachineFault::caused_by(fault.is_corruption(), fault)
+}
+
+fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> {
+    AppliedCluster::of(state)
+        .ok_or_else(|| MachineFault::new("the membership stored with the ledger's log position cannot be read"))
+}
+
+fn read_position(position: Option<Bytes>) -> Result<Option<Applied>, MachineFault> {
+    let Some(position) = position else { return Ok(None) };
+    let applied = Applied::decode(&position);
+    applied.map(Some).ok_or_else(|| MachineFault::new("the ledger's position in the log cannot be read"))
+}
+
+impl Machine for LedgerMachine {
+    fn applied(&self) -> Result<Option<Applied>, MachineFault> {
+        read_position(self.state.position())
+    }
+
+    fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
+        Stage::Apply.measure(|| self.apply_all(&entries))
+    }
+
+    fn appended(&self, index: u64, entry: &Bytes) {
+        self.lookahead.schedule(index, entry);
+        if entry.len() <= self.lookahead.inline_bytes_max && index == self.next_index.load(Ordering::Relaxed) {
+            let (state, entry) = (Arc::clone(&self.state), entry.clone());
+            drop(seams::tasks::spawn(async move {
+                // the tasks that send the entry to the followers run first
+                tokio::task::yield_now().await;
+                Stage::Prepare.measure(|| state.precompute(entry));
+            }));
+        }
+    }
+
+    fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
+        let has_room = || self.state.memory_percent() < FILL_PERCENT_MAX;
+        let Some(bytes) = content(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
+            return Ok(None);
+        };
+        let (began, before) = (Instant::now(), self.state.head());
+        let Some(applied) = Stage::Apply.measure(|| self.state.try_apply(bytes, self.position(entry.id))) else {
+            return Ok(None);
+        };
+        let answer = self.publish(entry.id.index, &before, &applied, began);
+        self.flush_if_due()?;
+        Ok(Some(answer))
+    }
+
+    fn durable_index(&self) -> Option<u64> {
+        let applied = read_position(self.state.durable_position()).ok().flatten();
+        applied.map(|applied| applied.last.index)
+    }
+
+    fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
+        self.state.snapshot().map_err(machine_fault)
+    }
+
+    fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
+        self.state.newest_snapshot().map_err(machine_fault)
+    }
+
+    fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
+        self.state.begin_restore(manifest).map_err(machine_fault)
+    }
+
+    fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
+        let position = self.state.finish_restore(sink).map_err(machine_fault)?;
+        let applied = read_position(position)?;
+        let applied = applied.ok_or_else(|| MachineFault::new("the snapshot has no log position"))?;
+        *self.membership.lock().expect("no holder panics") = applied.membership.clone();
+        self.publish_cluster()?;
+        self.heads.send_replace(self.state.head());
+        self.attestations.send_replace(self.state.proof_status().attestations);
+        Ok(applied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admission_slows_gradually_once_a_flush_is_overdue() {
+        let millis = [129, 148, 175, 220, 900].map(|percent| admission_delay(percent).map(|delay| delay.as_millis()));
+        assert_eq!(millis, [None, Some(3), Some(50), Some(400), Some(400)]);
+    }
+}

@@ -1,0 +1,121 @@
+//! Transfers ledger state between nodes. On a governed ledger, a node does not trust a state that only one member has
+//! signed (docs/decisions/0015-two-members-vouch-for-a-state.md).
+//!
+//! The [`gate`] defers the leader's snapshot, and also its log entries if this node is empty. The node then finds the
+//! members that it trusts ([`cosigners`]), and asks the leader to have all members export their state. Each member
+//! hashes its export and signs the hashes ([`serve`]), and the node [`fetch`]es the rows that two members have
+//! co-signed. A repair of corrupt tables uses the same transfer.
+//!
+//! Invariant: a node derives its trusted peers from its own state, the governors' signatures and its settings, and
+//! never from an offered state.
+
+mod messages;
+mod gate;
+mod cosigners;
+mod fetch;
+mod download;
+mod install;
+mod serve;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ledger::signature::SigningKey;
+use seams::{Compute, Transport, offload};
+use sequencer::{Sequencer, StateOffer};
+use state::LedgerState;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub(crate) use self::download::FetchFault;
+pub(crate) use self::fetch::{FetchGoal, FetchProgress, Fetcher, LocatedState};
+pub use self::messages::GOVERNED_QUESTION;
+pub(crate) use self::messages::{MARK as STATE_TRANSFER, VouchRequest};
+use crate::integrity::Integrity;
+use crate::peers::Peers;
+use crate::replica::StopReason;
+
+/// The number of members that must co-sign a state, so that one stolen key is not enough.
+pub(crate) const VOUCHERS_MIN: usize = 2;
+
+/// The dependencies of [`StateTransfer`].
+pub(crate) struct VouchingDependencies {
+    pub(crate) fetcher: Fetcher,
+    pub(crate) integrity: Integrity,
+    pub(crate) key: SigningKey,
+    pub(crate) sequencer: Sequencer,
+    pub(crate) state: Arc<LedgerState>,
+    pub(crate) peers: Peers,
+    /// Carries messages without an envelope.
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) compute: Arc<dyn Compute>,
+}
+
+/// Fetches co-signed states for this node, and serves this node's state to its peers.
+pub(crate) struct Vouching {
+    dependencies: VouchingDependencies,
+    /// The leader's newest deferred offer of a snapshot or of initial log entries.
+    deferred: watch::Sender<Option<StateOffer>>,
+    /// The time and result of the last query to the members about whether the ledger has governors. The lock is held
+    /// during a query.
+    heard: tokio::sync::Mutex<Option<(Instant, bool)>>,
+    /// When this node last proposed a cluster-wide state export. The lock is held while any export is prepared.
+    prepared: tokio::sync::Mutex<Option<Instant>>,
+    /// The log indexes of the state exports that are being hashed.
+    hashing: Mutex<BTreeSet<u64>>,
+    /// When a peer last sent a state transfer request.
+    asked: Mutex<Instant>,
+    /// A disk fault that must stop the node, which would otherwise wait for a state indefinitely.
+    fatal: watch::Sender<Option<StopReason>>,
+}
+
+impl Vouching {
+    /// Starts the state transfer tasks in the caller's task group.
+    pub(crate) fn start(dependencies: VouchingDependencies) -> Arc<Self> {
+        let vouching = Arc::new(Self {
+            dependencies,
+            deferred: watch::Sender::new(None),
+            heard: tokio::sync::Mutex::default(),
+            prepared: tokio::sync::Mutex::default(),
+            hashing: Mutex::default(),
+            asked: Mutex::new(Instant::now()),
+            fatal: watch::Sender::new(None),
+        });
+        drop(seams::tasks::spawn(Arc::clone(&vouching).fetch_when_offered()));
+        drop(seams::tasks::spawn(Arc::clone(&vouching).drop_unused_copies()));
+        vouching
+    }
+
+    /// Why this node waits for a state, and what to do.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.needed_offer()?;
+        let obstacle = lock(&self.dependencies.fetcher.activity).clone()?;
+        Some(format!(
+            "node {} is waiting for a trusted copy of the state: {obstacle}",
+            self.dependencies.sequencer.id()
+        ))
+    }
+
+    /// Watches for a fault that must stop this node.
+    pub(crate) fn fatal(&self) -> watch::Receiver<Option<StopReason>> {
+        self.fatal.subscribe()
+    }
+
+    pub(crate) const fn fetcher(&self) -> &Fetcher {
+        &self.dependencies.fetcher
+    }
+
+    fn needed_offer(&self) -> Option<StateOffer> {
+        self.deferred.borrow().clone().filter(|offer| self.dependencies.sequencer.needs(offer))
+    }
+
+    /// Runs a blocking call on the ledger state, outside the async runtime.
+    async fn with_state<T: Send + 'static>(&self, call: impl FnOnce(&LedgerState) -> T + Send + 'static) -> T {
+        let state = Arc::clone(&self.dependencies.state);
+        offload(&*self.dependencies.compute, move || call(&state)).await
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

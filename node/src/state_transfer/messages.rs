@@ -1,0 +1,122 @@
+//! The state transfer messages, which use [`Method::Status`]. Older binaries treat them as ordinary probes, and respond
+//! without the prefix.
+
+use std::time::Duration;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use ledger::governance::SignedChange;
+use ledger::identifier::{canonical_bytes, tagged_hash};
+use ledger::signature::{Signature, SignatureClaim, SigningKey, message};
+use ledger::{ClusterId, Party};
+use seams::{Address, Method, Transport};
+use sequencer::NodeId;
+use state::{ChunkList, StateHashes, StatePart};
+
+use super::Fetcher;
+use crate::message_prefix::Mark;
+
+pub(crate) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of a chunk's bytes in one response.
+pub(super) const PIECE_BYTES: usize = 4 << 20;
+/// Asks whether a node's ledger has governors. The request has no envelope, because a fake leader could make an empty
+/// node's envelope invalid.
+pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
+
+#[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
+pub(crate) enum VouchRequest {
+    /// Requests the members' addresses, and the signed changes starting at `first_change`.
+    Members {
+        first_change: u64,
+    },
+    /// Asks the leader to have all members export the same state, at log index `index_min` or later.
+    CommonCopy {
+        index_min: u64,
+    },
+    /// Asks the leader to export the snapshot that it offers.
+    OwnCopy,
+    Voucher {
+        index: u64,
+    },
+    Chunks {
+        index: u64,
+        part: StatePart,
+    },
+    Chunk {
+        index: u64,
+        part: StatePart,
+        number: u64,
+        offset: u64,
+    },
+    /// Asks any member to export its own state, at log index `index_min` or later. The ledger need not have governors.
+    CurrentCopy {
+        index_min: u64,
+    },
+}
+
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) enum VouchAnswer {
+    /// The node's ledger, identified by this id, has governors.
+    Governed(ClusterId),
+    Members {
+        addresses: Vec<(NodeId, String)>,
+        changes: Vec<SignedChange>,
+    },
+    Copy {
+        index: u64,
+    },
+    Voucher(Voucher),
+    /// The node has not applied the requested log entry yet.
+    Behind,
+    Hashing,
+    Chunks(ChunkList),
+    Piece(Vec<u8>),
+    /// The node does not have the requested data.
+    Absent,
+}
+
+/// The hashes of a member's state after one log entry, signed by that member.
+#[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
+pub(super) struct Voucher {
+    pub(super) hashes: StateHashes,
+    pub(super) key: Party,
+    signature: Signature,
+}
+
+impl Voucher {
+    pub(super) fn sign(subject: (ClusterId, NodeId, u64), hashes: StateHashes, key: &SigningKey) -> Self {
+        Self { signature: key.sign(&statement(subject, &hashes)), key: key.party(), hashes }
+    }
+
+    /// Whether the signature is valid for the given ledger, node and log index.
+    pub(super) fn holds(&self, subject: (ClusterId, NodeId, u64)) -> bool {
+        SignatureClaim { signer: self.key, message: statement(subject, &self.hashes), signature: self.signature }
+            .holds()
+    }
+}
+
+fn statement(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48] {
+    message(b"seriatim sign vo", &tagged_hash(b"seriatim voucher", &[&canonical_bytes(&(subject, hashes))]))
+}
+
+impl VouchRequest {
+    const fn timeout(self) -> Duration {
+        match self {
+            Self::Members { .. } | Self::Voucher { .. } => crate::handshake::GREETING_TIMEOUT,
+            // a lost call delays the node for this long; a slower export continues, and the next call finds it
+            Self::CommonCopy { .. }
+            | Self::OwnCopy
+            | Self::CurrentCopy { .. }
+            | Self::Chunks { .. }
+            | Self::Chunk { .. } => TRANSFER_TIMEOUT,
+        }
+    }
+}
+
+impl Fetcher {
+    /// Sends a state transfer request. Returns `None` if the call fails or the response cannot be decoded.
+    pub(super) async fn ask(&self, node: NodeId, at: &Address, request: VouchRequest) -> Option<VouchAnswer> {
+        let call = self.peers.call_node(node, at, Method::Status, MARK.encode(&request), request.timeout());
+        MARK.decode(&call.await.ok()?)
+    }
+}

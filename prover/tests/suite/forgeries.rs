@@ -1,0 +1,137 @@
+//! Tests with randomly falsified evidence. The solver must prove a batch if and only if the naive model accepts it.
+
+use std::collections::BTreeSet;
+
+use checker::collect::Testimony;
+use checker::rules;
+use ledger::{RecordedOutcome, Rejection, Transaction};
+use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+
+use crate::fixture;
+use crate::forger::{self, Falsification, FalsifiedHistory};
+use crate::history::histories;
+use crate::honest::{cases, with_prover};
+
+/// Whether the batch was reported truthfully, which the solver has to confirm. `None` if only the replay can decide
+/// it.
+fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
+    let FalsifiedHistory { replay, model, known, claims } = lied;
+    // only the replay knows whether a transaction is sequenced twice, terms settled earlier, or a group was barred by a
+    // sequenced member
+    if forger::repeats(claims, known) || settles_again(claims, known) {
+        return Ok(None);
+    }
+    let is_true = forger::is_true(model, claims, known);
+    let chunks = forger::chunks(claims, replay, transactions_max);
+    let by_solver = with_prover(|prover| prover.solve_batch(&Vec::from_iter(&chunks), false).verdict);
+    let proved = by_solver.is_proved();
+    let names_the_barred = claims.lines.iter().any(|line| {
+        matches!(
+            line.record.outcome,
+            ledger::RecordedOutcome::Rejected(ledger::Rejection::GroupMemberSequenced { .. })
+        )
+    });
+    if names_the_barred {
+        prop_assert!(proved || !is_true, "{by_solver:?}");
+        return Ok(None);
+    } else {
+        prop_assert_eq!(proved, is_true, "{:?}", by_solver);
+    }
+    let names_somebody = matches!(&by_solver, checker::Verdict::Refuted(found) if !found.transactions.is_empty());
+    prop_assert!(proved || names_somebody, "{by_solver:?}");
+    Ok(Some(is_true))
+}
+
+/// Whether the batch contains terms or a note that an earlier batch may have committed, or is said to have.
+fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
+    let keys = |transaction: &Transaction| {
+        let mut open = rules::open_terms(&transaction.body.intent);
+        open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
+        open
+    };
+    let settled: BTreeSet<_> =
+        known.iter().flat_map(keys).filter(|(_, settles)| *settles).map(|(key, _)| key).collect();
+    testimony.lines.iter().any(|line| match line.record.outcome {
+        RecordedOutcome::Rejected(Rejection::TermsSettled { winner, .. } | Rejection::NoteRepeated { winner, .. })
+            if testimony.lines.iter().all(|other| other.record.transaction != winner) =>
+        {
+            true
+        }
+        _ => keys(line.received.transaction()).keys().any(|key| settled.contains(key)),
+    })
+}
+
+/// The number of forgeries that the long test generates.
+const LIES: usize = 10_000;
+
+#[test]
+fn the_solver_alone_refutes_a_sample_of_lies_and_no_harmless_change() {
+    assert_refuted(LIES / 20);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_solver_alone_refutes_ten_thousand_lies_and_no_harmless_change() {
+    assert_refuted(LIES);
+}
+
+fn assert_refuted(count: usize) {
+    let (mut forgeries, mut truths) = (0, 0);
+    let mut runner = TestRunner::deterministic();
+    let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
+    let claims = (histories(), changes, any::<usize>(), 1_usize..30);
+    while forgeries < count {
+        let (history, changes, victim, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
+        let honest = FalsifiedHistory::honest(&history, victim);
+        for changes in changes {
+            match agrees_with_the_model(&honest.with(&changes), transactions_max).unwrap() {
+                Some(true) => truths += 1,
+                Some(false) => forgeries += 1,
+                None => {}
+            }
+        }
+    }
+    assert!(forgeries >= count && truths > count / 100, "{forgeries} lies, {truths} truths");
+    println!("{forgeries} lies refuted, {truths} truths proved");
+}
+
+proptest! {
+    #![proptest_config(cases(600))]
+
+    #[test]
+    fn evidence_with_flipped_bits_never_panics_or_proves_another_history(
+        history in histories(),
+        flips in prop::collection::vec((any::<prop::sample::Index>(), 0_u8..8), 1..4),
+    ) {
+        let testimonies = fixture::testimonies(&history);
+        let (chunks, _) = fixture::chunks(&testimonies, 8);
+        let mut replay = fixture::genesis();
+        for chunk in &chunks {
+            let mut bytes = ledger::identifier::canonical_bytes(chunk);
+            for (at, bit) in &flips {
+                let at = at.index(bytes.len());
+                bytes[at] ^= 1 << bit;
+            }
+            if let Ok(changed) = borsh::from_slice::<checker::Chunk>(&bytes) {
+                let report = with_prover(|prover| prover.judge(&changed, &mut replay.clone()));
+                let claims = |chunk: &checker::Chunk| -> Vec<_> {
+                    chunk.entries.iter().map(|entry| (entry.sequence, entry.id(), entry.outcome.clone())).collect()
+                };
+                prop_assert!(!report.verdict.is_proved() || claims(&changed) == claims(chunk));
+            }
+            replay.accept(chunk).map_err(|finding| TestCaseError::fail(finding.to_string()))?;
+        }
+    }
+
+    #[test]
+    fn the_solver_proves_a_batch_exactly_if_the_model_accepts_it(
+        history in histories(),
+        changes in prop::collection::vec(any::<Falsification>(), 1..3),
+        victim in any::<usize>(),
+        transactions_max in 1_usize..30,
+    ) {
+        agrees_with_the_model(&FalsifiedHistory::new(&history, &changes, victim), transactions_max)?;
+    }
+}
