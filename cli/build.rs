@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 /// The directory of libz3 in a release package, relative to the binary.
-const PACKAGED: &str = "$ORIGIN/../lib/seriatim";
+const PACKAGED_LIBRARY_PATH: &str = "$ORIGIN/../lib/seriatim";
 /// The C file with the allocator's settings. It is linked as an object file: from a library, the linker would skip the
 /// unreferenced definition, and the allocator's default would apply.
-const ALLOCATOR: &str = "cli/src/malloc_conf.c";
+const ALLOCATOR_CONFIG_SOURCE: &str = "cli/src/malloc_conf.c";
 
 /// The environment variable that supplies the commit hash when the sources are not a git checkout, as in a container.
-const COMMIT: &str = "SERIATIM_COMMIT";
+const COMMIT_VARIABLE: &str = "SERIATIM_COMMIT";
 
 /// The workspace's root. The test harness shares this script, and its package is at another depth.
 fn workspace() -> &'static Path {
@@ -27,8 +27,8 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn commit() -> Option<String> {
-    println!("cargo:rerun-if-env-changed={COMMIT}");
-    if let Some(named) = env::var(COMMIT).ok().filter(|named| !named.is_empty()) {
+    println!("cargo:rerun-if-env-changed={COMMIT_VARIABLE}");
+    if let Some(named) = env::var(COMMIT_VARIABLE).ok().filter(|named| !named.is_empty()) {
         return Some(named);
     }
     // `HEAD` changes with the branch, and `logs/HEAD` with every commit.
@@ -42,11 +42,11 @@ fn commit() -> Option<String> {
 }
 
 fn main() {
-    println!("cargo:rustc-env={COMMIT}={}", commit().as_deref().unwrap_or("unknown"));
-    let allocator = workspace().join(ALLOCATOR);
+    println!("cargo:rustc-env={COMMIT_VARIABLE}={}", commit().as_deref().unwrap_or("unknown"));
+    let allocator = workspace().join(ALLOCATOR_CONFIG_SOURCE);
     println!("cargo:rerun-if-changed={}", allocator.display());
-    println!("cargo:rustc-link-arg=-Wl,-rpath,{PACKAGED}");
-    if let Some(path) = prerequisites::Z3_FOLDER {
+    println!("cargo:rustc-link-arg=-Wl,-rpath,{PACKAGED_LIBRARY_PATH}");
+    if let Some(path) = prerequisites::Z3_DIRECTORY {
         println!("cargo:rustc-link-arg=-Wl,-rpath,{path}");
     }
     for object in cc::Build::new().file(allocator).cargo_metadata(false).compile_intermediates() {

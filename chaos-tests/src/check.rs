@@ -64,7 +64,7 @@ pub enum Property {
     /// Invariant 13: no batch counts as attested without the required proofs.
     GaplessProofs,
     /// Invariant 14: no batch or attestation is missing from both the nodes and the archive.
-    WholeRecord,
+    CompleteHistory,
     /// Every outcome matches serial execution of the transactions in log order.
     Outcomes,
     /// The log contains only transactions that were submitted and correctly signed.
@@ -80,11 +80,11 @@ pub enum Property {
     /// Only Raft members participate, each with its own node id and disk. Other processes are refused.
     Identity,
     /// A firm's reference moves money at most once.
-    Once,
+    AtMostOnce,
     /// Funds move exactly as a firm instructed, in the order of its instructions.
-    AsWritten,
+    AsInstructed,
     /// A response of a desk or the SDK is true at some point during the request.
-    TrueAnswers,
+    CorrectResponses,
     /// A reader of events or lists receives each item exactly once, or is notified of a gap.
     Delivery,
     /// Balances equal the sum of the reported movements.
@@ -94,7 +94,7 @@ pub enum Property {
     /// After the last fault, every outcome becomes known, and every node agrees and serves.
     Recovery,
     /// No process or task exits unless an injected fault caused the exit.
-    Soundness,
+    NoUnexpectedExits,
     /// While a fault leaves a healthy majority connected, every client commits within a bound.
     Availability,
     /// The run committed enough transactions for the other checks to be meaningful.
@@ -103,7 +103,8 @@ pub enum Property {
 
 impl Property {
     /// The properties of desks and of applications on the settlement API. The swap workload checks the first three.
-    pub const OF_DESKS: [Self; 5] = [Self::Once, Self::AsWritten, Self::TrueAnswers, Self::Delivery, Self::Balances];
+    pub const DESK_PROPERTIES: [Self; 5] =
+        [Self::AtMostOnce, Self::AsInstructed, Self::CorrectResponses, Self::Delivery, Self::Balances];
 
     /// Every property that the history of a cluster's clients is checked for.
     pub const ALL: [Self; 19] = [
@@ -125,7 +126,7 @@ impl Property {
         Self::LogTime,
         Self::Identity,
         Self::Recovery,
-        Self::Soundness,
+        Self::NoUnexpectedExits,
     ];
 
     /// The property as a short sentence.
@@ -145,7 +146,7 @@ impl Property {
             Self::Attestations => "every batch is attested, and every attestation matches its batches",
             Self::Policies => "only a party's current keys sign for it or change its policy",
             Self::GaplessProofs => "no batch counts as attested without the required proofs",
-            Self::WholeRecord => "every batch and attestation is on the nodes or in the archive",
+            Self::CompleteHistory => "every batch and attestation is on the nodes or in the archive",
             Self::Outcomes => "every outcome matches serial execution in log order",
             Self::Authority => "only submitted and correctly signed transactions take effect",
             Self::Governors => "settings and Raft membership match what the governors signed",
@@ -153,14 +154,14 @@ impl Property {
             Self::Registers => "registers are linearizable",
             Self::LogTime => "log time follows the majority of the nodes' clocks",
             Self::Identity => "only Raft members participate, each with its own disk",
-            Self::Once => "a reference moves money at most once",
-            Self::AsWritten => "funds move exactly as instructed",
-            Self::TrueAnswers => "every response is correct at the time it is sent",
+            Self::AtMostOnce => "a reference moves money at most once",
+            Self::AsInstructed => "funds move exactly as instructed",
+            Self::CorrectResponses => "every response is correct at the time it is sent",
             Self::Delivery => "a subscriber receives each event once, or is notified of a gap",
             Self::Balances => "balances equal the sum of the reported movements",
             Self::Privacy => "a party sees only the transactions that involve it",
             Self::Recovery => "after faults end, every outcome is known and every node is available",
-            Self::Soundness => "no process or task exits unexpectedly",
+            Self::NoUnexpectedExits => "no process or task exits unexpectedly",
             Self::Availability => "commits resume during faults that leave a healthy majority connected",
             Self::Coverage => "the run tested enough for a verdict",
         }
@@ -184,7 +185,7 @@ impl Property {
             Self::Attestations => "invariant 11",
             Self::Policies => "invariant 12",
             Self::GaplessProofs => "invariant 13",
-            Self::WholeRecord => "invariant 14",
+            Self::CompleteHistory => "invariant 14",
             Self::Outcomes => "outcomes",
             Self::Authority => "authority",
             Self::Governors => "governors",
@@ -192,14 +193,14 @@ impl Property {
             Self::Registers => "registers",
             Self::LogTime => "log time",
             Self::Identity => "identity",
-            Self::Once => "once",
-            Self::AsWritten => "as written",
-            Self::TrueAnswers => "true answers",
+            Self::AtMostOnce => "once",
+            Self::AsInstructed => "as written",
+            Self::CorrectResponses => "true answers",
             Self::Delivery => "delivery",
             Self::Balances => "balances",
             Self::Privacy => "privacy",
             Self::Recovery => "recovery",
-            Self::Soundness => "soundness",
+            Self::NoUnexpectedExits => "soundness",
             Self::Availability => "availability",
             Self::Coverage => "coverage",
         }
@@ -312,8 +313,8 @@ impl CheckResults {
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
         let (numbered, named) = Property::ALL.split_at(11);
         let optional = [Property::Availability, Property::Coverage, Property::Governors];
-        let of_workloads = [Property::Policies, Property::GaplessProofs, Property::WholeRecord];
-        let all = [numbered, &of_workloads, named, &optional, &Property::OF_DESKS].concat();
+        let of_workloads = [Property::Policies, Property::GaplessProofs, Property::CompleteHistory];
+        let all = [numbered, &of_workloads, named, &optional, &Property::DESK_PROPERTIES].concat();
         all.into_iter().filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();

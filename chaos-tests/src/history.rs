@@ -49,7 +49,7 @@ pub enum ClientCall {
         /// The party whose holdings were read.
         party: Party,
         /// The consistency that was requested.
-        level: Level,
+        level: ConsistencyLevel,
         /// The result of the read, once the response has arrived.
         found: Option<ReadResult>,
     },
@@ -68,7 +68,7 @@ pub struct ReadResult {
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Level {
+pub enum ConsistencyLevel {
     /// The read may reflect any state that the ledger had before the response.
     Local,
     /// The read must reflect at least this many transactions.
@@ -85,7 +85,7 @@ pub enum ReportedOutcome {
     /// The transaction was permanently rejected before being sequenced.
     Refused(Rejection),
     /// No node accepted the transaction, so it had no effect.
-    NotTaken,
+    NotAccepted,
 }
 
 impl ReportedOutcome {
@@ -99,7 +99,7 @@ impl ReportedOutcome {
                 Some(Self::Sequenced(record.clone()))
             }
             Outcome::Rejected { rejection, record: None } => Some(Self::Refused(rejection.clone())),
-            Outcome::Refused { .. } => (!was_abandoned).then_some(Self::NotTaken),
+            Outcome::Refused { .. } => (!was_abandoned).then_some(Self::NotAccepted),
             Outcome::Unknown { .. } => None,
         }
     }
@@ -109,7 +109,7 @@ impl ReportedOutcome {
     pub const fn record(&self) -> Option<&OutcomeRecord> {
         match self {
             Self::Sequenced(record) => Some(record),
-            Self::Refused(_) | Self::NotTaken => None,
+            Self::Refused(_) | Self::NotAccepted => None,
         }
     }
 
@@ -122,9 +122,9 @@ impl ReportedOutcome {
 
 /// Identifies a call in a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ticket(usize);
+pub struct OperationId(usize);
 
-impl Ticket {
+impl OperationId {
     /// The call's index in the journal, from 0.
     #[must_use]
     pub fn number(self) -> usize {
@@ -135,7 +135,7 @@ impl Ticket {
 /// A client received two different outcomes for one transaction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{id} was first reported as {first:?} and then as {second:?}")]
-pub struct Contradiction {
+pub struct ConflictingOutcomes {
     /// The transaction with conflicting outcomes.
     pub id: TransactionId,
     /// The outcome that was reported first.
@@ -165,14 +165,14 @@ impl Journal {
 
     /// The current state of one call.
     #[must_use]
-    pub fn operation(&self, ticket: Ticket) -> Option<&Operation> {
+    pub fn operation(&self, ticket: OperationId) -> Option<&Operation> {
         self.operations.get(ticket.0)
     }
 
     /// Records that a client begins a call.
-    pub fn invoke(&mut self, client: u64, now: Duration, call: ClientCall) -> Ticket {
+    pub fn invoke(&mut self, client: u64, now: Duration, call: ClientCall) -> OperationId {
         self.operations.push(Operation { client, invoked: now, answered: None, call });
-        Ticket(self.operations.len() - 1)
+        OperationId(self.operations.len() - 1)
     }
 
     /// Records the reported outcomes of a submission's transactions, in order, with `None` for each unknown outcome.
@@ -182,10 +182,10 @@ impl Journal {
     /// If an outcome contradicts one that was reported earlier.
     pub fn learn(
         &mut self,
-        ticket: Ticket,
+        ticket: OperationId,
         now: Duration,
         reported: &[Option<ReportedOutcome>],
-    ) -> Result<bool, Contradiction> {
+    ) -> Result<bool, ConflictingOutcomes> {
         let Some(Operation { answered, call: ClientCall::Submission { answers, ids, .. }, .. }) =
             self.operations.get_mut(ticket.0)
         else {
@@ -197,7 +197,7 @@ impl Journal {
                 (_, None) => {}
                 (Some(first), Some(second)) if !first.agrees_with(second) => {
                     let (first, second) = (Box::new(first.clone()), Box::new(second.clone()));
-                    contradiction = Some(Contradiction { id: *id, first, second });
+                    contradiction = Some(ConflictingOutcomes { id: *id, first, second });
                 }
                 (None | Some(_), Some(reported)) => *known = Some(reported.clone()),
             }
@@ -210,7 +210,7 @@ impl Journal {
     }
 
     /// Records the response to a read.
-    pub fn read(&mut self, ticket: Ticket, now: Duration, answer: ReadResult) {
+    pub fn read(&mut self, ticket: OperationId, now: Duration, answer: ReadResult) {
         if let Some(Operation { answered, call: ClientCall::Read { found, .. }, .. }) =
             self.operations.get_mut(ticket.0)
         {
@@ -221,11 +221,11 @@ impl Journal {
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
     #[must_use]
-    pub fn unknown(&self) -> Vec<(Ticket, Vec<Bytes>)> {
+    pub fn unknown(&self) -> Vec<(OperationId, Vec<Bytes>)> {
         let unknown = self.operations.iter().enumerate().filter(|(_, operation)| operation.answered.is_none());
         unknown
             .filter_map(|(number, operation)| match &operation.call {
-                ClientCall::Submission { members, .. } => Some((Ticket(number), members.clone())),
+                ClientCall::Submission { members, .. } => Some((OperationId(number), members.clone())),
                 ClientCall::Read { .. } => None,
             })
             .collect()

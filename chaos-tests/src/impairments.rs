@@ -10,17 +10,17 @@ use std::time::Duration;
 use node::network::TrafficClass;
 use sequencer::NodeId;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The time for which a node runs between two pauses.
 pub const PAUSE_INTERVAL: Duration = Duration::from_secs(3);
 
 // Each list has values on both sides of the limits in `check::progress`.
-const MESSAGE_BYTES: [usize; 3] = [1_400, 8_192, 50_000];
-const BYTES_PER_SECOND: [u32; 5] = [2_000, 16_000, 64_000, 64_000, 1_000_000];
+const MESSAGE_SIZE_LIMITS_BYTES: [usize; 3] = [1_400, 8_192, 50_000];
+const BANDWIDTHS_BYTES_PER_SECOND: [u32; 5] = [2_000, 16_000, 64_000, 64_000, 1_000_000];
 const DELAYS_MS: [u64; 5] = [10, 45, 45, 150, 600];
 const LOSSES_PER_MILLE: [u32; 3] = [10, 100, 400];
-const SYNCS_MS: [u64; 6] = [50, 200, 200, 1_000, 3_000, 12_000];
+const SYNC_TIMES_MS: [u64; 6] = [50, 200, 200, 1_000, 3_000, 12_000];
 /// The pause lengths to choose from, in milliseconds. 455 ms is 70 % of the default election timeout.
 const PAUSES_MS: [u64; 4] = [100, 455, 455, 2_000];
 
@@ -67,11 +67,11 @@ pub struct FlowProperties {
 }
 
 impl FlowProperties {
-    fn draw(dice: &Dice) -> Self {
+    fn draw(dice: &SeededRng) -> Self {
         Self {
             is_blocked: dice.chance(200),
-            message_bytes_max: sometimes(dice, &MESSAGE_BYTES),
-            bytes_per_second: sometimes(dice, &BYTES_PER_SECOND),
+            message_bytes_max: sometimes(dice, &MESSAGE_SIZE_LIMITS_BYTES),
+            bytes_per_second: sometimes(dice, &BANDWIDTHS_BYTES_PER_SECOND),
             delay: Duration::from_millis(sometimes(dice, &DELAYS_MS).unwrap_or(0)),
             loss_per_mille: sometimes(dice, &LOSSES_PER_MILLE).unwrap_or(0),
         }
@@ -92,7 +92,7 @@ impl FlowProperties {
 
     /// The delay of one packet. As in TCP, the first retransmission takes 200 ms, and each further one twice as long.
     #[must_use]
-    pub fn draw_delay(&self, dice: &Dice) -> Duration {
+    pub fn draw_delay(&self, dice: &SeededRng) -> Duration {
         let losses = (0..5).take_while(|_| self.loss_per_mille > 0 && dice.chance(self.loss_per_mille));
         self.delay + losses.map(|number| Duration::from_millis(200 << number)).sum::<Duration>()
     }
@@ -154,7 +154,7 @@ impl Impairments {
     /// Generates at least one random fault. Faults are biased towards the leader and the whole cluster, where they
     /// matter most.
     #[must_use]
-    pub fn draw(dice: &Dice, voters: &[NodeId], leader: NodeId) -> Self {
+    pub fn draw(dice: &SeededRng, voters: &[NodeId], leader: NodeId) -> Self {
         let some_nodes = || match dice.between(0..=9) {
             0..=2 => vec![leader],
             3..=4 => dice.pick(voters).copied().into_iter().collect(),
@@ -172,7 +172,7 @@ impl Impairments {
                 let has_pair = rule.openers.iter().any(|opener| rule.acceptors.iter().any(|it| it != opener));
                 drawn.rules.extend((has_pair && rule.properties != FlowProperties::default()).then_some(rule));
             }
-            if let Some(sync) = sometimes(dice, &SYNCS_MS).map(Duration::from_millis) {
+            if let Some(sync) = sometimes(dice, &SYNC_TIMES_MS).map(Duration::from_millis) {
                 some_nodes().into_iter().for_each(|id| drawn.nodes.entry(id).or_default().sync = sync);
             }
             if let Some(pause) = sometimes(dice, &PAUSES_MS).map(Duration::from_millis) {
@@ -232,10 +232,10 @@ impl fmt::Display for Impairments {
     }
 }
 
-fn sometimes<T: Copy>(dice: &Dice, values: &[T]) -> Option<T> {
+fn sometimes<T: Copy>(dice: &SeededRng, values: &[T]) -> Option<T> {
     dice.pick(values).copied().filter(|_| dice.chance(250))
 }
 
-fn one_or_all<T: Copy>(dice: &Dice, values: &[T]) -> Vec<T> {
+fn one_or_all<T: Copy>(dice: &SeededRng, values: &[T]) -> Vec<T> {
     sometimes(dice, values).map_or_else(|| values.to_vec(), |one| vec![one])
 }

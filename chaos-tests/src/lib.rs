@@ -22,5 +22,5 @@ pub mod live;
 pub mod report;
 
 pub use sim::bugs::PlantedBug;
-pub use sim::options::{STEPS, SimulationOptions};
+pub use sim::options::{DEFAULT_STEPS, SimulationOptions};
 pub use sim::run::{SeedReport, simulate, simulate_with_history};

@@ -13,7 +13,7 @@ use proto::{Problem, wire};
 use tokio::sync::mpsc;
 
 /// The capacity of the channel that forwards the strategies' requests to the node.
-const MESSAGES_WAITING: usize = 1;
+const FORWARD_QUEUE_CAPACITY: usize = 1;
 
 /// Records submissions and the nodes' responses to them.
 pub(crate) trait SubmissionJournal: Debug + Send + Sync + 'static {
@@ -74,7 +74,7 @@ impl LedgerApi for RecordingNode {
         let (journal, opened) = (Arc::clone(&self.journal), self.node.submit_batches());
         async move {
             let BatchStream { outgoing: onwards, incoming } = opened.await?;
-            let (outgoing, mut requests) = mpsc::channel(MESSAGES_WAITING);
+            let (outgoing, mut requests) = mpsc::channel(FORWARD_QUEUE_CAPACITY);
             let writer = Arc::clone(&journal);
             drop(tokio::spawn(async move {
                 while let Some(request) = requests.recv().await {

@@ -22,9 +22,9 @@ pub use page::page;
 const SLICE_SECONDS: f64 = 0.5;
 /// The longest response time that counts as latency. A longer time means that the client abandoned the request and
 /// retried it later.
-const ANSWER_MAX: Duration = Duration::from_secs(32);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(32);
 /// The maximum number of violations that the report lists for each property.
-const LISTED_MAX: usize = 20;
+const LISTED_VIOLATIONS_MAX: usize = 20;
 
 /// The configuration of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub struct FaultSpan {
 
 /// The status that a node reported at one point in time.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct NodePoint {
+pub struct NodeStatusSample {
     /// Seconds since the start of the run.
     pub at: f64,
     /// The node id.
@@ -89,21 +89,21 @@ pub struct NodePoint {
     pub applied: u64,
 }
 
-impl NodePoint {
+impl NodeStatusSample {
     /// The state of a node that does not respond.
     pub const DOWN: &str = "down";
 }
 
 /// The status of one node slot over time. Several nodes may occupy the slot in succession.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct NodeTrack {
+pub struct NodeTimeline {
     /// The name of the node slot.
     pub name: String,
     /// The statuses, in order of time.
-    pub points: Vec<NodePoint>,
+    pub points: Vec<NodeStatusSample>,
 }
 
-impl NodeTrack {
+impl NodeTimeline {
     /// Creates an empty timeline.
     #[must_use]
     pub const fn new(name: String) -> Self {
@@ -113,7 +113,7 @@ impl NodeTrack {
 
 /// The outcomes and latencies that clients observed in one interval of the run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Slice {
+pub struct TimeSlice {
     /// When the slice begins, in seconds.
     pub at: f64,
     /// Transactions that were committed.
@@ -130,7 +130,7 @@ pub struct Slice {
 
 /// The outage after a SIGKILL of the leader.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Recovery {
+pub struct LeaderFailover {
     /// When the leader was killed, in seconds since the start of the run.
     pub at: f64,
     /// Seconds until the first commit of a transaction that was submitted after the kill; `None` if there was none.
@@ -232,7 +232,7 @@ pub struct LiveReport {
     /// The results of the checks.
     pub verdicts: Vec<CheckVerdict>,
     /// The outage after each leader kill that did not overlap another fault.
-    pub recoveries: Vec<Recovery>,
+    pub recoveries: Vec<LeaderFailover>,
     /// The median outage after a leader kill, in seconds.
     pub recovery_median: Option<f64>,
     /// The longest outage after a leader kill, in seconds. If nothing committed afterwards, the outage lasts until the
@@ -253,9 +253,9 @@ pub struct LiveReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drivers: Option<DriverReport>,
     /// The clients' outcomes and latencies over time.
-    pub slices: Vec<Slice>,
+    pub slices: Vec<TimeSlice>,
     /// The nodes' statuses over time.
-    pub tracks: Vec<NodeTrack>,
+    pub tracks: Vec<NodeTimeline>,
 }
 
 impl LiveReport {
@@ -265,7 +265,7 @@ impl LiveReport {
         setting: RunSettings,
         journal: &Journal,
         faults: Vec<FaultSpan>,
-        tracks: Vec<NodeTrack>,
+        tracks: Vec<NodeTimeline>,
         loaded: &Range<Duration>,
         findings: &CheckResults,
         batches: usize,
@@ -279,15 +279,19 @@ impl LiveReport {
                     checked,
                     violations: count(violations.iter().filter(|found| !found.is_undecided).count()),
                     undecided: count(violations.iter().filter(|found| found.is_undecided).count()),
-                    reported: violations.iter().take(LISTED_MAX).map(|violation| violation.what.clone()).collect(),
+                    reported: violations
+                        .iter()
+                        .take(LISTED_VIOLATIONS_MAX)
+                        .map(|violation| violation.what.clone())
+                        .collect(),
                 }
             };
         let kills = faults.iter().filter(|fault| fault.name == "kill-leader" && is_alone(fault, &faults));
-        let recoveries: Vec<Recovery> = kills.map(|kill| recovery(kill.begin, operations)).collect();
+        let recoveries: Vec<LeaderFailover> = kills.map(|kill| recovery(kill.begin, operations)).collect();
         let answered = operations.iter().filter_map(|operation| operation.answered);
         let moments = answered.chain(operations.iter().map(|operation| operation.invoked));
         let end = moments.max().unwrap_or_default().as_secs_f64();
-        let until = |recovery: &Recovery| recovery.seconds.unwrap_or((end - recovery.at).max(0.0));
+        let until = |recovery: &LeaderFailover| recovery.seconds.unwrap_or((end - recovery.at).max(0.0));
         let mut outages: Vec<f64> = recoveries.iter().map(until).collect();
         outages.sort_by(f64::total_cmp);
         let mut totals = totals(operations);
@@ -397,7 +401,7 @@ enum ClientOutcome {
 fn client_outcome(reported: Option<&ReportedOutcome>) -> ClientOutcome {
     match reported {
         None => ClientOutcome::Unknown,
-        Some(ReportedOutcome::Refused(_) | ReportedOutcome::NotTaken) => ClientOutcome::Refused,
+        Some(ReportedOutcome::Refused(_) | ReportedOutcome::NotAccepted) => ClientOutcome::Refused,
         Some(ReportedOutcome::Sequenced(record)) => match record.outcome {
             RecordedOutcome::Committed { .. } => ClientOutcome::Committed,
             RecordedOutcome::Rejected(_) => ClientOutcome::Rejected,
@@ -430,29 +434,29 @@ fn totals(operations: &[Operation]) -> Totals {
 }
 
 /// Measures the time from `killed_at` until the first commit of a transaction that was submitted afterwards.
-fn recovery(at: f64, operations: &[Operation]) -> Recovery {
+fn recovery(at: f64, operations: &[Operation]) -> LeaderFailover {
     let after = Duration::from_secs_f64(at);
     let commits = operations.iter().filter(|operation| operation.invoked >= after);
     let commits =
         commits.filter(|operation| answers(operation).any(|client_outcome| client_outcome == ClientOutcome::Committed));
     let first = commits.filter_map(|operation| operation.answered).min();
-    Recovery { at, seconds: first.map(|first| first.as_secs_f64() - at) }
+    LeaderFailover { at, seconds: first.map(|first| first.as_secs_f64() - at) }
 }
 
-fn slices(operations: &[Operation]) -> Vec<Slice> {
+fn slices(operations: &[Operation]) -> Vec<TimeSlice> {
     let mut latencies: Vec<Vec<f64>> = Vec::new();
-    let mut slices: Vec<Slice> = Vec::new();
+    let mut slices: Vec<TimeSlice> = Vec::new();
     for operation in operations.iter().filter(|operation| matches!(operation.call, ClientCall::Submission { .. })) {
         let Some(answered) = operation.answered else { continue };
         let position = usize::try_from(answered.as_millis() / 500).unwrap_or(usize::MAX);
         while slices.len() <= position {
             let at = f64::from(u32::try_from(slices.len()).unwrap_or(u32::MAX)) * SLICE_SECONDS;
-            slices.push(Slice { at, ..Slice::default() });
+            slices.push(TimeSlice { at, ..TimeSlice::default() });
             latencies.push(Vec::new());
         }
         let (Some(slice), Some(latencies)) = (slices.get_mut(position), latencies.get_mut(position)) else { continue };
         let took = answered.saturating_sub(operation.invoked);
-        if took <= ANSWER_MAX {
+        if took <= RESPONSE_TIME_MAX {
             latencies.push(took.as_secs_f64() * 1_000.0);
         }
         for client_outcome in answers(operation) {

@@ -14,9 +14,9 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// A seeded random number generator. Clones draw from the same sequence.
 #[derive(Debug, Clone)]
-pub struct Dice(Arc<Mutex<StdRng>>);
+pub struct SeededRng(Arc<Mutex<StdRng>>);
 
-impl Dice {
+impl SeededRng {
     /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -82,7 +82,7 @@ impl Dice {
     }
 }
 
-impl seams::Entropy for Dice {
+impl seams::Entropy for SeededRng {
     fn fill(&self, buffer: &mut [u8]) {
         Self::fill(self, buffer);
     }

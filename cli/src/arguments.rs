@@ -44,7 +44,7 @@ fn exit_with(error: &clap::Error) -> ! {
 }
 
 fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {
-    let mut position = Position { commands: vec![program], option: None };
+    let mut position = ArgumentCursor { commands: vec![program], option: None };
     let mut tidy = |argument: OsString| match argument.to_str() {
         // Leave the name of an existing file unchanged, because an earlier run may have created a file with exactly
         // this name.
@@ -59,14 +59,14 @@ fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Tracks the current subcommand and option while the command line is scanned.
-struct Position<'a> {
+struct ArgumentCursor<'a> {
     /// The root command, followed by the subcommands seen so far.
     commands: Vec<&'a Command>,
     /// The option whose value comes next.
     option: Option<&'a Arg>,
 }
 
-impl<'a> Position<'a> {
+impl<'a> ArgumentCursor<'a> {
     /// Moves past an argument, and returns it without empty items if it is a list.
     fn tidy(&mut self, text: &str) -> String {
         let value_of = |option: Option<&Arg>, value: &str| match option.and_then(Arg::get_value_delimiter) {

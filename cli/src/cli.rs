@@ -45,7 +45,7 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory, Parser, Subcommand};
 use seams::priority::{self, Priority};
 
-use crate::harness::{self, LaboratoryArguments};
+use crate::harness::{self, HarnessArguments};
 
 pub use signals::{end_by_signals, until_stopped};
 
@@ -85,7 +85,7 @@ enum CliCommand {
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     /// Benchmark the ledger with the transaction graph of a Bitcoin block
-    Replay(LaboratoryArguments),
+    Replay(HarnessArguments),
     /// Issue, transfer and swap assets with one party's key
     Wallet(Box<wallet::WalletArguments>),
     /// Inspect and administer a cluster
@@ -109,7 +109,7 @@ enum CliCommand {
     #[command(subcommand)]
     Proof(proof::ProofCommand),
     /// Inject faults into simulated or real clusters, and check that the ledger stays correct
-    Chaos(LaboratoryArguments),
+    Chaos(HarnessArguments),
     /// Create a certificate authority (CA) for a cluster, and issue TLS certificates
     #[command(subcommand)]
     Cert(cert::CertCommand),

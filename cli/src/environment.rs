@@ -12,12 +12,12 @@ use service::settings::{list_items, unpadded, unquoted};
 
 /// The prefixes of the environment variables that this binary reads: Seriatim's own settings, OpenTelemetry tracing and
 /// S3.
-const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "AWS_"];
+const VARIABLE_PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "AWS_"];
 /// The variable with the endpoint list, which the argument parser splits itself.
-const ENDPOINTS: &str = "SERIATIM_ENDPOINTS";
+const ENDPOINTS_VARIABLE: &str = "SERIATIM_ENDPOINTS";
 /// The variable with the ledger's name. Its quotes are not stripped, because an existing ledger may have been named
 /// with them, and the name can never change.
-const CLUSTER: &str = "SERIATIM_CLUSTER";
+const CLUSTER_VARIABLE: &str = "SERIATIM_CLUSTER";
 
 /// Re-executes the binary with a normalised environment if any setting needs normalising. A multi-threaded process
 /// cannot safely change its own environment, and many modules read settings.
@@ -32,9 +32,9 @@ pub(crate) fn tidy_settings() {
         let fault = Command::new(program).arg0(name).args(arguments).env_clear().envs(tidy).exec();
         eprintln!("seriatim: cannot strip white space and quotes from environment variables: {fault}");
     }
-    if env::var(CLUSTER).is_ok_and(|name| unquoted(&name) != name) {
+    if env::var(CLUSTER_VARIABLE).is_ok_and(|name| unquoted(&name) != name) {
         eprintln!(
-            "seriatim: the quotes in {CLUSTER} are treated as part of the ledger's name: remove them unless this \
+            "seriatim: the quotes in {CLUSTER_VARIABLE} are treated as part of the ledger's name: remove them unless this \
              is intended"
         );
     }
@@ -43,7 +43,7 @@ pub(crate) fn tidy_settings() {
 fn tidied(given: &BTreeMap<OsString, OsString>) -> BTreeMap<OsString, OsString> {
     let mut tidy = given.clone();
     for (written, value) in given {
-        let is_read = |name: &&str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_read = |name: &&str| VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         let Some((name, value)) = written.to_str().map(unpadded).filter(is_read).zip(value.to_str()) else { continue };
         if written == name || !given.contains_key(OsStr::new(name)) {
             tidy.remove(written);
@@ -56,8 +56,8 @@ fn tidied(given: &BTreeMap<OsString, OsString>) -> BTreeMap<OsString, OsString> 
 fn tidy_value(name: &str, value: &str) -> String {
     let (trimmed, bare) = (value.trim(), unquoted(value));
     match name {
-        CLUSTER => unpadded(value).to_owned(),
-        ENDPOINTS => tidy_list(bare),
+        CLUSTER_VARIABLE => unpadded(value).to_owned(),
+        ENDPOINTS_VARIABLE => tidy_list(bare),
         // Keep the quotes if a path with that exact name exists, because it holds the data of earlier runs.
         _ if bare != trimmed && Path::new(trimmed).exists() => trimmed.to_owned(),
         _ => bare.to_owned(),

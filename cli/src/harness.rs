@@ -6,12 +6,12 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, bail};
-use launcher::binaries::{LABORATORY, PRODUCT, PRODUCT_VARIABLE, find};
+use launcher::binaries::{HARNESS_BINARY, PRODUCT_BINARY, PRODUCT_BINARY_VARIABLE, find};
 
 /// The arguments of a test harness command, which are forwarded without being parsed.
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true, disable_version_flag = true)]
-pub struct LaboratoryArguments {
+pub struct HarnessArguments {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
     arguments: Vec<OsString>,
 }
@@ -19,7 +19,7 @@ pub struct LaboratoryArguments {
 /// Whether the test harness binary is installed.
 #[must_use]
 pub fn is_here() -> bool {
-    find(LABORATORY).is_some()
+    find(HARNESS_BINARY).is_some()
 }
 
 /// Replaces this process with the test harness binary, passing the same command line.
@@ -27,11 +27,11 @@ pub fn is_here() -> bool {
 /// # Errors
 /// Fails if the test harness is not installed. The message explains how to install it.
 pub fn run_there() -> anyhow::Result<ExitCode> {
-    let Some(laboratory) = find(LABORATORY) else {
+    let Some(laboratory) = find(HARNESS_BINARY) else {
         let message = format!(
-            "this command needs the test harness binary {LABORATORY}, which is neither next to {PRODUCT} nor on \
+            "this command needs the test harness binary {HARNESS_BINARY}, which is neither next to {PRODUCT_BINARY} nor on \
              the PATH\n  \
-             What to do: run `./install --harness` in a checkout of Seriatim, install the package {LABORATORY}, or \
+             What to do: run `./install --harness` in a checkout of Seriatim, install the package {HARNESS_BINARY}, or \
              use the image target `harness`"
         );
         if env::args_os().any(|argument| argument == "--help" || argument == "-h") {
@@ -42,7 +42,7 @@ pub fn run_there() -> anyhow::Result<ExitCode> {
     };
     let own = env::current_exe().context("locating this binary")?;
     let mut command = Command::new(&laboratory);
-    command.args(env::args_os().skip(1)).env(PRODUCT_VARIABLE, own);
+    command.args(env::args_os().skip(1)).env(PRODUCT_BINARY_VARIABLE, own);
     let failed = command.exec();
     Err(failed).with_context(|| format!("starting {}", laboratory.display()))
 }

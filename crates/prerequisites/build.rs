@@ -4,9 +4,9 @@ use std::env;
 use std::path::Path;
 use std::process::Command;
 
-const LIBRARY_PATH: &str = "Z3_LIBRARY_PATH_OVERRIDE";
+const LIBRARY_PATH_VARIABLE: &str = "Z3_LIBRARY_PATH_OVERRIDE";
 /// The oldest libz3 version that the bindings accept. Must match the version in `scripts/prepare.sh`.
-const VERSION_MIN: &str = "4.13.3";
+const Z3_VERSION_MIN: &str = "4.13.3";
 
 /// The output of a program, or `None` if it fails.
 fn printed_by(program: &str, arguments: &[&str]) -> Option<String> {
@@ -29,10 +29,10 @@ fn is_linked() -> bool {
 /// Returns the directory of libz3, or `None` if the linker finds the library by default. The error contains
 /// installation advice.
 fn z3_folder() -> Result<Option<String>, String> {
-    if let Some(named) = setting(LIBRARY_PATH) {
+    if let Some(named) = setting(LIBRARY_PATH_VARIABLE) {
         return Ok(Some(named));
     }
-    if printed_by("pkg-config", &["--atleast-version", VERSION_MIN, "z3"]).is_some() {
+    if printed_by("pkg-config", &["--atleast-version", Z3_VERSION_MIN, "z3"]).is_some() {
         return Ok(None);
     }
     let found = match (of_python(), printed_by("pkg-config", &["--modversion", "z3"])) {
@@ -42,8 +42,8 @@ fn z3_folder() -> Result<Option<String>, String> {
         (None, None) => "there is none".to_owned(),
     };
     Err(format!(
-        "libz3 {VERSION_MIN} or newer is needed, and {found}. Install libz3-dev where the system has that version \
-         (Debian 13, Ubuntu 25.04), or run: pip install z3-solver. If it is elsewhere, set {LIBRARY_PATH} to its directory"
+        "libz3 {Z3_VERSION_MIN} or newer is needed, and {found}. Install libz3-dev where the system has that version \
+         (Debian 13, Ubuntu 25.04), or run: pip install z3-solver. If it is elsewhere, set {LIBRARY_PATH_VARIABLE} to its directory"
     ))
 }
 

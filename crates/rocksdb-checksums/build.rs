@@ -6,13 +6,13 @@ use std::env;
 use std::path::Path;
 
 /// The cached library's directory, as `scripts/prepare.sh` names it: `seriatim/rocksdb-VERSION-KEY`.
-const CACHED: &str = "/seriatim/rocksdb-";
+const CACHE_PATH_MARKER: &str = "/seriatim/rocksdb-";
 /// The suffix of the unoptimised library that release 0.4.0 configured.
-const UNOPTIMISED: &str = "-O0";
+const UNOPTIMISED_SUFFIX: &str = "-O0";
 
 fn check(directory: &str) -> Result<(), String> {
-    let Some((_, cached_version)) = directory.rsplit_once(CACHED) else { return Ok(()) };
-    if !Path::new(directory).join("librocksdb.a").exists() || directory.ends_with(UNOPTIMISED) {
+    let Some((_, cached_version)) = directory.rsplit_once(CACHE_PATH_MARKER) else { return Ok(()) };
+    if !Path::new(directory).join("librocksdb.a").exists() || directory.ends_with(UNOPTIMISED_SUFFIX) {
         return Err(format!("{directory} has no optimised RocksDB library. Run scripts/setup"));
     }
     let bindings = env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR").unwrap_or_default();

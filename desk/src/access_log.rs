@@ -17,25 +17,25 @@ use ledger::TransactionId;
 use proto::Problem;
 use serde::Serialize;
 
-use crate::unauthenticated::{SUMMARY_INTERVAL, Strangers};
+use crate::unauthenticated::{SUMMARY_INTERVAL, UnauthenticatedRequests};
 
 /// The length of the date prefix of an RFC 3339 timestamp.
 const DATE_LENGTH: usize = "2026-01-01".len();
 /// How much of a path is logged, in bytes.
 const PATH_BYTES_MAX: usize = 1_024;
 /// How many bytes of a path are logged for a request without a valid token.
-const STRANGERS_PATH_BYTES_MAX: usize = 128;
+const UNAUTHENTICATED_PATH_BYTES_MAX: usize = 128;
 /// How many bytes of an HTTP method are logged.
 const METHOD_BYTES_MAX: usize = 16;
 /// How long a failed write fails readiness. It has to expire, because a desk that is not ready gets no requests to log.
-const FAILURE_MEMORY: Duration = Duration::from_secs(10);
+const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     folder: PathBuf,
     /// The current date and its open log file, or `None` after a failed write.
     today: Mutex<Option<(String, File)>>,
-    strangers: Mutex<Strangers>,
+    strangers: Mutex<UnauthenticatedRequests>,
     /// Set if the latest write failed.
     failed_at: Mutex<Option<Instant>>,
 }
@@ -56,7 +56,7 @@ pub(crate) enum AccessEntry<'a> {
     /// The desk responded to a request or started streaming the response.
     Request { method: &'a str, path: &'a str, status: u16 },
     /// A summary of the unauthenticated requests that were not logged individually.
-    Unauthenticated(&'a Strangers),
+    Unauthenticated(&'a UnauthenticatedRequests),
     /// An instruction is about to be carried out.
     Instruction { index: usize, instruction: &'a Instruction },
     /// An instruction finished, with either a transaction id or an error code.
@@ -96,7 +96,10 @@ impl AccessLog {
     }
 
     pub(crate) fn has_failed_recently(&self) -> bool {
-        self.failed_at.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILURE_MEMORY)
+        self.failed_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some_and(|at| at.elapsed() < UNREADY_AFTER_FAILURE)
     }
 
     /// Logs a request and its response status. Unauthenticated requests beyond the limit for the interval are only
@@ -105,7 +108,7 @@ impl AccessLog {
         if by.token.is_none() && !self.strangers.lock().unwrap_or_else(PoisonError::into_inner).admit(by.from) {
             return Ok(());
         }
-        let path = start_of(path, if by.token.is_some() { PATH_BYTES_MAX } else { STRANGERS_PATH_BYTES_MAX });
+        let path = start_of(path, if by.token.is_some() { PATH_BYTES_MAX } else { UNAUTHENTICATED_PATH_BYTES_MAX });
         self.write(by, &AccessEntry::Request { method: start_of(method, METHOD_BYTES_MAX), path, status })
     }
 

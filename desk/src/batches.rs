@@ -2,7 +2,7 @@
 //! private ledger.
 
 use client::{Client, Consistency, Update, Watch};
-use desk_engine::Sight;
+use desk_engine::Visibility;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use ledger::batch::BatchRecord;
@@ -11,18 +11,18 @@ use ledger::{Head, Limits, OutcomeRecord};
 use proto::{Problem, ProblemKind};
 
 /// The maximum number of transactions fetched concurrently from a private ledger.
-const FETCHES_MAX: usize = 8;
+const CONCURRENT_FETCHES_MAX: usize = 8;
 
 /// A batch whose transactions are not decoded or fetched yet.
 #[derive(Debug)]
 pub(crate) enum ReadBatch {
-    Whole(BatchRecord),
+    Full(BatchRecord),
     /// A batch of a private ledger, with only the records of the desk's parties.
-    Own(Update),
+    OwnPartiesOnly(Update),
 }
 
 /// A transaction with its outcome.
-pub(crate) type Decided = (OutcomeRecord, ReceivedTransaction);
+pub(crate) type TransactionWithOutcome = (OutcomeRecord, ReceivedTransaction);
 
 /// Streams every batch, starting at batch number `first`.
 pub(crate) async fn from(
@@ -31,32 +31,34 @@ pub(crate) async fn from(
 ) -> Result<BoxStream<'static, Result<ReadBatch, Problem>>, Problem> {
     client.cluster().await?;
     if !client.is_known_private() {
-        return Ok(client.evidence(first).await?.map_ok(ReadBatch::Whole).boxed());
+        return Ok(client.evidence(first).await?.map_ok(ReadBatch::Full).boxed());
     }
     let watch = Watch { from_batch: first, parties: Vec::new(), with_records: true };
-    Ok(client.updates(&watch).await?.map_ok(ReadBatch::Own).boxed())
+    Ok(client.updates(&watch).await?.map_ok(ReadBatch::OwnPartiesOnly).boxed())
 }
 
 impl ReadBatch {
     pub(crate) const fn head(&self) -> Head {
         match self {
-            Self::Whole(batch) => batch.head,
-            Self::Own(update) => update.head,
+            Self::Full(batch) => batch.head,
+            Self::OwnPartiesOnly(update) => update.head,
         }
     }
 
     /// Returns the approximate size of the batch as read, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Whole(batch) => batch.bundle.len(),
-            Self::Own(update) => size_of_val(update.created.as_slice()) + size_of_val(update.consumed.as_slice()),
+            Self::Full(batch) => batch.bundle.len(),
+            Self::OwnPartiesOnly(update) => {
+                size_of_val(update.created.as_slice()) + size_of_val(update.consumed.as_slice())
+            }
         }
     }
 
     pub(crate) fn records(&self) -> &[OutcomeRecord] {
         match self {
-            Self::Whole(batch) => &batch.records,
-            Self::Own(update) => &update.records,
+            Self::Full(batch) => &batch.records,
+            Self::OwnPartiesOnly(update) => &update.records,
         }
     }
 
@@ -66,11 +68,11 @@ impl ReadBatch {
         self,
         client: &Client,
         is_wanted: fn(&OutcomeRecord) -> bool,
-    ) -> Result<Vec<Decided>, Problem> {
+    ) -> Result<Vec<TransactionWithOutcome>, Problem> {
         let doubtful = |fault: &dyn std::fmt::Display| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string());
         let mut records = match self {
-            Self::Own(update) => update.records,
-            Self::Whole(batch) => {
+            Self::OwnPartiesOnly(update) => update.records,
+            Self::Full(batch) => {
                 let decode =
                     move || batch.transactions(&Limits::V1).map(|all| batch.records.into_iter().zip(all).collect());
                 let decoded = tokio::task::spawn_blocking(decode).await;
@@ -84,13 +86,13 @@ impl ReadBatch {
             let Some(bytes) = client.transaction(&record.transaction, fresh, true).await?.body else { return Ok(None) };
             Ok::<_, Problem>(Some((record, ReceivedTransaction::decode(&bytes).map_err(|fault| doubtful(&fault))?)))
         });
-        let found: Vec<Option<Decided>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
+        let found: Vec<Option<TransactionWithOutcome>> = fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }
 }
 
 /// Whether a caller is in a transaction's audience.
-pub(crate) fn is_seen(sight: &Sight, (record, received): &Decided) -> bool {
+pub(crate) fn is_seen(sight: &Visibility, (record, received): &TransactionWithOutcome) -> bool {
     let changed = received.policy_change().map(|signed| signed.change.party);
     !sight.is_confined()
         || record.audience(&received.transaction().body).chain(changed).any(|party| sight.includes(&party))

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use client::Consistency;
-use desk_engine::{Engine, Sight};
+use desk_engine::{Engine, Visibility};
 use futures::StreamExt;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Body, Contract, Intent, OutputId, Party, RecordedOutcome, Rejection, Symbol, TransactionId};
 use proto::Problem;
 
-use crate::batches::{self, Decided};
+use crate::batches::{self, TransactionWithOutcome};
 
 /// How far a scan goes back, in batches.
 pub(crate) const SCAN_BATCHES: u64 = 2_000;
@@ -23,13 +23,13 @@ pub(crate) const RACES_MAX: usize = 1_000;
 const LOOKUPS_MAX: usize = 64;
 
 #[derive(Debug)]
-pub(crate) struct Races {
+pub(crate) struct ContentionScanner {
     engine: Arc<Engine>,
-    read: tokio::sync::Mutex<RacesRead>,
+    read: tokio::sync::Mutex<ScanState>,
 }
 
 #[derive(Debug, Default)]
-struct RacesRead {
+struct ScanState {
     /// The last batch that was read.
     reached: u64,
     lost: VecDeque<LostRace>,
@@ -42,7 +42,7 @@ pub(crate) struct LostRace {
     pub(crate) loser: Option<Party>,
     /// The first signer of the transaction that won; `None` while it is not known.
     pub(crate) winner: Option<Party>,
-    pub(crate) prize: RacePrize,
+    pub(crate) prize: ContendedResource,
     pub(crate) output: Option<OutputId>,
     /// The id of the winning transaction, while its signer has not yet been looked up.
     unresolved_winner: Option<TransactionId>,
@@ -50,7 +50,7 @@ pub(crate) struct LostRace {
 
 /// The resource that two transactions competed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RacePrize {
+pub(crate) enum ContendedResource {
     Position(Symbol),
     Proposal,
     Grant,
@@ -71,14 +71,14 @@ pub(crate) fn winner_of(outcome: &RecordedOutcome) -> Option<TransactionId> {
     Some(*winner)
 }
 
-impl Races {
+impl ContentionScanner {
     pub(crate) fn new(engine: &Arc<Engine>) -> Self {
         Self { engine: Arc::clone(engine), read: tokio::sync::Mutex::default() }
     }
 
     /// Returns the conflicts found so far in the last [`SCAN_BATCHES`] batches. A party-scoped caller sees only
     /// conflicts that its parties lost, with other winners hidden. This method is cancel-safe.
-    pub(crate) async fn lost(&self, sight: &Sight) -> Result<Vec<LostRace>, Problem> {
+    pub(crate) async fn lost(&self, sight: &Visibility) -> Result<Vec<LostRace>, Problem> {
         let mut races = self.read.lock().await;
         let newest = self.engine.follower().reached();
         let oldest = newest.saturating_sub(SCAN_BATCHES);
@@ -98,7 +98,7 @@ impl Races {
             .collect())
     }
 
-    async fn read_races(&self, races: &mut RacesRead, newest: u64) -> Result<(), Problem> {
+    async fn read_races(&self, races: &mut ScanState, newest: u64) -> Result<(), Problem> {
         let (mut batches, mut bytes) = (batches::from(self.engine.client(), races.reached + 1).await?, 0);
         while races.reached < newest && bytes < SCAN_BYTES_MAX {
             let Some(batch) = batches.next().await.transpose()? else { break };
@@ -113,7 +113,7 @@ impl Races {
         Ok(())
     }
 
-    async fn resolve_winners(&self, races: &mut RacesRead) -> Result<(), Problem> {
+    async fn resolve_winners(&self, races: &mut ScanState) -> Result<(), Problem> {
         for _ in 0..LOOKUPS_MAX {
             let Some(id) = races.lost.iter().rev().find_map(|race| race.unresolved_winner) else { break };
             let bytes = self.engine.client().transaction(&id, Consistency::Local, true).await?.body;
@@ -130,7 +130,7 @@ fn has_lost(record: &ledger::OutcomeRecord) -> bool {
     winner_of(&record.outcome).is_some()
 }
 
-fn lost_in(batch: u64, decided: &[Decided]) -> Vec<LostRace> {
+fn lost_in(batch: u64, decided: &[TransactionWithOutcome]) -> Vec<LostRace> {
     let signers: BTreeMap<_, _> = decided.iter().map(|(_, sent)| (sent.id(), first_signer(sent))).collect();
     let lost = decided.iter().filter_map(|(record, sent)| {
         let (winner, RecordedOutcome::Rejected(rejection)) = (winner_of(&record.outcome)?, &record.outcome) else {
@@ -149,19 +149,19 @@ fn lost_in(batch: u64, decided: &[Decided]) -> Vec<LostRace> {
     lost.collect()
 }
 
-fn prize_of(rejection: &Rejection, body: &Body) -> Option<(RacePrize, Option<OutputId>)> {
+fn prize_of(rejection: &Rejection, body: &Body) -> Option<(ContendedResource, Option<OutputId>)> {
     if let (Rejection::InputSpent { input, output, .. }, Intent::Movements(movements)) = (rejection, &body.intent) {
         let prize = match movements.inputs.get(usize::from(*input))?.contract {
-            Contract::Position(position) => RacePrize::Position(position.asset.symbol),
-            Contract::Allocation(_) => RacePrize::Proposal,
-            Contract::Grant(_) => RacePrize::Grant,
+            Contract::Position(position) => ContendedResource::Position(position.asset.symbol),
+            Contract::Allocation(_) => ContendedResource::Proposal,
+            Contract::Grant(_) => ContendedResource::Grant,
         };
         return Some((prize, Some(*output)));
     }
     let prizes = [
-        (matches!(rejection, Rejection::ReferenceSpent { .. }), RacePrize::Grant),
-        (matches!(rejection, Rejection::TermsSettled { .. }), RacePrize::Proposal),
-        (matches!(rejection, Rejection::NoteRepeated { .. }), RacePrize::Reference),
+        (matches!(rejection, Rejection::ReferenceSpent { .. }), ContendedResource::Grant),
+        (matches!(rejection, Rejection::TermsSettled { .. }), ContendedResource::Proposal),
+        (matches!(rejection, Rejection::NoteRepeated { .. }), ContendedResource::Reference),
     ];
     prizes.into_iter().find_map(|(is_it, prize)| is_it.then_some((prize, None)))
 }

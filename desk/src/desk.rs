@@ -11,7 +11,7 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, IdempotencyKeys};
 
 use crate::access_log::AccessLog;
-use crate::contention::Races;
+use crate::contention::ContentionScanner;
 use crate::metrics::DeskCounters;
 use crate::node_watch::NodeWatch;
 use crate::policy_watch::PolicyWatch;
@@ -21,7 +21,7 @@ use crate::tokens::{TOKENS_FILE, Tokens};
 use crate::trust::TrustWatch;
 use crate::uploads::Uploads;
 
-const LAST_PROOFS_TIMEOUT: Duration = Duration::from_secs(3);
+const FINAL_PROOFS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The configuration for opening a desk.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct Desk {
     pub(crate) results: Arc<Results>,
     pub(crate) uploads: Uploads,
     pub(crate) counters: Arc<DeskCounters>,
-    pub(crate) races: Races,
+    pub(crate) races: ContentionScanner,
     pub(crate) nodes: Arc<NodeWatch>,
     pub(crate) proof_alarms: ProofAlarms,
     pub(crate) policies: PolicyWatch,
@@ -84,7 +84,7 @@ impl Desk {
             results: Results::open(&engine, &LocalDisk, &folder, new_journal)?,
             uploads: Uploads::default(),
             counters: Arc::default(),
-            races: Races::new(&engine),
+            races: ContentionScanner::new(&engine),
             proof_alarms: ProofAlarms::default(),
             policies: PolicyWatch::new(&folder),
             nodes: NodeWatch::new(engine.client()),
@@ -141,7 +141,7 @@ impl Desk {
     pub async fn keep_last_proofs(&self) {
         if self.engine.why_not_ready().is_none() {
             let last = futures::future::join(self.engine.proofs().keep_all(), self.engine.statements().record_all());
-            drop(tokio::time::timeout(LAST_PROOFS_TIMEOUT, last).await);
+            drop(tokio::time::timeout(FINAL_PROOFS_TIMEOUT, last).await);
         }
     }
 

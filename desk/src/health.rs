@@ -9,7 +9,7 @@ use crate::desk::Desk;
 
 /// How long the desk may go without hearing from the ledger before it is not ready. This exceeds an election plus a
 /// failover. An idle desk polls every second.
-const SILENCE_MAX: Duration = Duration::from_secs(12);
+const LEDGER_CONTACT_TIMEOUT: Duration = Duration::from_secs(12);
 
 impl Desk {
     /// Creates a health monitor that reports the desk's conditions in addition to the process's.
@@ -31,7 +31,7 @@ impl Desk {
     /// Returns an explanation if the journal has not followed the ledger for longer than a failover takes.
     pub(crate) fn lost_contact(&self) -> Option<String> {
         let silence = self.engine.follower().silence();
-        (silence > SILENCE_MAX).then(|| {
+        (silence > LEDGER_CONTACT_TIMEOUT).then(|| {
             format!(
                 "the desk has not been able to follow the ledger for {} s: check that its nodes are ready",
                 silence.as_secs()

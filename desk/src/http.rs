@@ -29,7 +29,7 @@ use rest::{DeclaredRoutes, HttpFailure, declared_only};
 use crate::desk::Desk;
 
 type DeskState = State<Arc<Desk>>;
-type Answered<T> = Result<axum::Json<T>, HttpFailure>;
+type JsonResult<T> = Result<axum::Json<T>, HttpFailure>;
 
 /// Builds the router for the API and its OpenAPI document. Each route accepts only the parameters and body that the
 /// document declares.

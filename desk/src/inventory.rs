@@ -18,7 +18,7 @@ use crate::desk::{Desk, DeskOptions};
 use crate::tokens::TOKENS_FILE;
 
 /// Each file, its name for `--accept-lost`, and the consequence of its loss.
-const FILES: [(&str, &str, &str); 2] = [
+const IRREPLACEABLE_FILES: [(&str, &str, &str); 2] = [
     (
         INSTRUCTIONS_FILE,
         "instructions",
@@ -57,14 +57,14 @@ impl Desk {
 
         let key_entries: Vec<String> =
             signers.iter().map(|(name, signer)| key_entry(name, &**signer)).chain(party_files.clone()).collect();
-        let keys = Arc::new(RecordedKeys {
+        let keys = Arc::new(InventoryKeyService {
             service: options.keys,
             signers,
             party_files: Mutex::new(party_files),
             inventory: inventory.clone(),
         });
         let desk = Self::open(client, DeskOptions { keys, ..options })?;
-        let files = FILES.map(|(file, ..)| file.to_owned());
+        let files = IRREPLACEABLE_FILES.map(|(file, ..)| file.to_owned());
         let updated = inventory.update(|entries| {
             entries.retain(|entry| {
                 !entry.starts_with(KEY_PREFIX) && !entry.starts_with(PARTY_FILE_PREFIX) && !files.contains(entry)
@@ -86,7 +86,8 @@ fn find_lost(
     if directory.join(RESULTS_FILE).exists() {
         known.insert(INSTRUCTIONS_FILE.to_owned());
     }
-    let files = FILES.into_iter().filter(|(file, ..)| known.contains(*file) && is_missing(&directory.join(file)));
+    let files =
+        IRREPLACEABLE_FILES.into_iter().filter(|(file, ..)| known.contains(*file) && is_missing(&directory.join(file)));
     let files = files.map(|(file, name, consequence)| LostState {
         name,
         description: format!("the file {}", directory.join(file).display()),
@@ -147,7 +148,7 @@ pub(crate) fn record(inventory: &Inventory, entry: &str) {
 
 /// Adds each new key and party file to the inventory.
 #[derive(Debug)]
-struct RecordedKeys {
+struct InventoryKeyService {
     service: Arc<dyn KeyService>,
     /// The signers, cached because a key service lists its keys only once.
     signers: Signers,
@@ -156,7 +157,7 @@ struct RecordedKeys {
     inventory: Inventory,
 }
 
-impl KeyService for RecordedKeys {
+impl KeyService for InventoryKeyService {
     fn signers(&self) -> Result<Signers, DeskFault> {
         Ok(self.signers.clone())
     }

@@ -9,9 +9,9 @@ use client::Client;
 use tokio::time::{Instant, timeout};
 
 /// A probe result older than this is refreshed in the background.
-const RENEW_AFTER: Duration = Duration::from_secs(2);
+const REFRESH_AFTER: Duration = Duration::from_secs(2);
 /// A screen waits for a new probe if the last result is older than this.
-const USABLE_FOR: Duration = Duration::from_secs(10);
+const PROBE_AGE_MAX: Duration = Duration::from_secs(10);
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -44,14 +44,14 @@ impl NodeWatch {
         let age = {
             let mut state = self.lock();
             let age = state.asked_at.map_or(Duration::MAX, |asked| asked.elapsed());
-            if age < RENEW_AFTER {
+            if age < REFRESH_AFTER {
                 return;
             }
             state.asked_at = Some(Instant::now());
             age
         };
         let asking = tokio::spawn(Arc::clone(self).ask());
-        if age > USABLE_FOR {
+        if age > PROBE_AGE_MAX {
             drop(asking.await);
         }
     }

@@ -26,7 +26,7 @@ pub(crate) enum PolicyAlert {
     RecoveryPending,
     RolledBack,
     Blocked,
-    NotCopied,
+    CopyFailed,
 }
 
 /// The health condition of each alert. Health needs no token, so the messages name no party.
@@ -47,7 +47,7 @@ const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
         "the desk cannot act for a party with the keys that it holds",
     ),
     (
-        PolicyAlert::NotCopied,
+        PolicyAlert::CopyFailed,
         "policy_copy_failed",
         "the desk cannot store a copy of a party's policy changes",
     ),
@@ -118,7 +118,7 @@ impl PolicyWatch {
         self.set(party, PolicyAlert::RolledBack, rollback);
         let failure =
             stored.as_ref().err().map(|fault| format!("the policy changes of {name} cannot be stored: {fault}"));
-        self.set(party, PolicyAlert::NotCopied, failure);
+        self.set(party, PolicyAlert::CopyFailed, failure);
         stored.unwrap_or_default()
     }
 

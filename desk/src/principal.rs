@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use desk_engine::{Caller, EngineError, HoldLevel, Instruction, KeptRequest, ResultOwner, Results, Sight};
+use desk_engine::{Caller, EngineError, HoldLevel, Instruction, QueuedRequest, ResultOwner, Results, Visibility};
 use ledger::{Leg, Party, TransactionId};
 use proto::Problem;
 
@@ -64,7 +64,7 @@ impl Caller for Principal {
         self.log(&AccessEntry::Change { what, to })
     }
 
-    fn record_refusal(&self, request: &KeptRequest, error: &EngineError) {
+    fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
         self.results.iter().for_each(|results| results.note_unkept(&self.owner(), request, error));
     }
 
@@ -84,7 +84,7 @@ impl Caller for Principal {
         self.token.may_act_for(party)
     }
 
-    fn sight(&self) -> Sight {
+    fn sight(&self) -> Visibility {
         self.token.sight()
     }
 

@@ -1,6 +1,6 @@
 //! Converts the engine's errors to HTTP error responses, including the errors in a file's line reports.
 
-use desk_engine::{EngineError, FileFault, FileSumView, KeptView, LineReport, SettlementView, TableReading};
+use desk_engine::{EngineError, FileFault, FileSumView, LineReport, QueuedView, ReadingReport, SettlementView};
 use proto::problem::{REPORT_BYTES_MAX, abridged, codes};
 use rest::{HttpFailure, ProblemDetails, ViolationView};
 use serde::Serialize;
@@ -64,7 +64,7 @@ pub struct LineReportView {
     status: &'static str,
     /// The current state of the line's queued instruction.
     #[serde(skip_serializing_if = "Option::is_none")]
-    instruction: Option<Box<KeptView>>,
+    instruction: Option<Box<QueuedView>>,
     /// True if the line's hold, cancellation or other change binds only this desk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -111,9 +111,9 @@ struct ReadColumn {
     meaning: &'static str,
 }
 
-impl From<TableReading> for ColumnsView {
-    fn from(reading: TableReading) -> Self {
-        let TableReading { read, not_read, mapping, sheet, sheets_not_read, .. } = reading;
+impl From<ReadingReport> for ColumnsView {
+    fn from(reading: ReadingReport) -> Self {
+        let ReadingReport { read, not_read, mapping, sheet, sheets_not_read, .. } = reading;
         let read = read.into_iter().map(|(heading, meaning)| ReadColumn { heading, meaning }).collect();
         Self { read, not_read, mapping, sheet, sheets_not_read }
     }

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use crate::tokens::{AccessToken, Tokens, hash, new_secret};
 
 /// The lifetime of a session, which covers a long working day.
-pub(crate) const SESSION_LENGTH: Duration = Duration::from_secs(12 * 3_600);
+pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 /// The maximum number of sessions per token. Starting another ends the oldest.
-const SESSIONS_MAX: usize = 256;
+const SESSIONS_PER_TOKEN_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct StoredSession {
@@ -61,10 +61,11 @@ impl Sessions {
     /// Starts a session, ends the sessions in `replaced`, and returns the new session secret. Blocks on disk I/O.
     pub(crate) fn begin(&self, secret: &str, replaced: &[String], now: LogTime) -> Result<String, Problem> {
         let (pass, token) = (new_secret(), hash(secret));
-        let until = now.plus_millis(SESSION_LENGTH.as_secs() * 1_000).unix_millis();
+        let until = now.plus_millis(SESSION_LIFETIME.as_secs() * 1_000).unix_millis();
         self.change(replaced, now, |table| {
             let own = || table.iter().filter(|(_, session)| session.token == token);
-            let oldest = own().min_by_key(|(_, session)| session.until).filter(|_| own().count() >= SESSIONS_MAX);
+            let oldest =
+                own().min_by_key(|(_, session)| session.until).filter(|_| own().count() >= SESSIONS_PER_TOKEN_MAX);
             if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
                 table.remove(&oldest);
             }

@@ -9,8 +9,8 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use client::{AddressBook, with_decimals};
 use desk_engine::{
-    AssetBalance, DeskTimeZone, MinorUnits, Movement, MovementGap, MovementKind, Posting, Sight, Statement,
-    StatementRequest, time_text,
+    AssetBalance, DeskTimeZone, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
+    Visibility, time_text,
 };
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, LogTime};
@@ -156,7 +156,7 @@ struct MovementGapView {
 
 /// A statement with the names, decimals and time zone needed to format it.
 #[derive(Debug)]
-pub(crate) struct NamedStatement {
+pub(crate) struct StatementReport {
     pub(crate) statement: Statement,
     /// The assets that appear in the statement, in alphabetical order.
     pub(crate) assets: Vec<AssetType>,
@@ -169,8 +169,8 @@ pub(crate) struct NamedStatement {
     limit: Option<usize>,
 }
 
-impl NamedStatement {
-    pub(crate) async fn make(desk: &Desk, sight: &Sight, request: StatementRequest) -> Result<Self, Problem> {
+impl StatementReport {
+    pub(crate) async fn make(desk: &Desk, sight: &Visibility, request: StatementRequest) -> Result<Self, Problem> {
         let (limit, zone) = (request.limit, desk.engine.day().time_zone());
         let (statement, book) = (desk.engine.statements().statement(sight, request).await?, desk.engine.names().book());
         let moved = statement.movements().map(|(_, movement)| movement.asset);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, io};
 
 use client::AddressBook;
-use desk_engine::{DeskFault, HoldLevel, Sight, disk_failed};
+use desk_engine::{DeskFault, HoldLevel, Visibility, disk_failed};
 use ledger::{AssetType, Leg, Party, Quantity};
 use proto::problem::codes::NAME_TAKEN;
 use proto::{Problem, ProblemKind};
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use utoipa::ToSchema;
 
 /// The name of the token in the administrator's file.
-const ADMINISTRATOR: &str = "admin";
+const ADMIN_TOKEN_NAME: &str = "admin";
 /// Longest name of a token, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 /// Shortest secret that a caller may choose, in characters.
@@ -59,8 +59,12 @@ impl AccessToken {
         self.require(permitted, || "may not act for this party".to_owned())
     }
 
-    pub(crate) fn sight(&self) -> Sight {
-        if self.is_confined { Sight::confined_to(self.parties.clone().unwrap_or_default()) } else { Sight::ALL }
+    pub(crate) fn sight(&self) -> Visibility {
+        if self.is_confined {
+            Visibility::confined_to(self.parties.clone().unwrap_or_default())
+        } else {
+            Visibility::ALL
+        }
     }
 
     /// Fails if the token may not see the party's balances.
@@ -133,7 +137,7 @@ impl Tokens {
         let secret = administrators_secret(administrators).map_err(|fault| DeskFault::file(administrators, fault))?;
         let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
         let token =
-            AccessToken { name: ADMINISTRATOR.to_owned(), rights, parties: None, is_confined: false, limits: None };
+            AccessToken { name: ADMIN_TOKEN_NAME.to_owned(), rights, parties: None, is_confined: false, limits: None };
         table.insert(hash(&secret), Arc::new(token));
         Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
     }
@@ -178,7 +182,7 @@ impl Tokens {
 
     /// Revokes a token. Blocks on the disk.
     pub(crate) fn revoke(&self, name: &str) -> Result<(), HttpFailure> {
-        if name == ADMINISTRATOR {
+        if name == ADMIN_TOKEN_NAME {
             return Err(
                 Problem::bad_request("name", "to replace this token, delete its file and restart the desk").into()
             );
@@ -257,7 +261,7 @@ fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
 
 fn write(file: &Path, table: &TokenTable) -> io::Result<()> {
     let limit = |(asset, most): (&AssetType, &Quantity)| (asset.to_string(), most.minor_units());
-    let stored = table.iter().filter(|(_, token)| token.name != ADMINISTRATOR).map(|(hash, token)| StoredToken {
+    let stored = table.iter().filter(|(_, token)| token.name != ADMIN_TOKEN_NAME).map(|(hash, token)| StoredToken {
         name: token.name.clone(),
         blake3: hash.clone(),
         rights: token.rights.clone(),

@@ -16,7 +16,7 @@ const ADDRESSES_MAX: usize = 32;
 
 /// The requests without a valid token since the last summary.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Strangers {
+pub(crate) struct UnauthenticatedRequests {
     #[serde(skip)]
     lines: u32,
     /// The number of requests that were not logged individually.
@@ -25,7 +25,7 @@ pub(crate) struct Strangers {
     addresses: BTreeMap<IpAddr, u64>,
 }
 
-impl Strangers {
+impl UnauthenticatedRequests {
     /// Returns whether to log a request individually. Otherwise, counts the request for the summary.
     pub(crate) fn admit(&mut self, from: Option<IpAddr>) -> bool {
         if self.lines < LINES_MAX {

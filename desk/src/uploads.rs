@@ -14,7 +14,7 @@ use futures::TryStreamExt;
 use proto::Problem;
 use rest::{HttpFailure, ProblemDetails};
 use tokio_util::sync::CancellationToken;
-use trades::{CalendarDay, FileQuestion, KeptStatus, LineStatus, TableReading};
+use trades::{CalendarDay, FileQuestion, LineStatus, QueuedStatus, ReadingReport};
 
 use crate::desk::Desk;
 use crate::http::mappings;
@@ -40,17 +40,17 @@ pub(crate) struct Upload {
     /// see the upload.
     owner: Arc<AccessToken>,
     file: SpooledFile,
-    pass: Mutex<UploadPass>,
+    pass: Mutex<UploadRun>,
 }
 
 /// The progress and results of one run of an uploaded file, either a dry run or the settlement.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct UploadPass {
+pub(crate) struct UploadRun {
     pub(crate) options: FileOptions,
     /// The mapping name under which to save the chosen options, once they resolve every ambiguity.
     pub(crate) save_as: Option<String>,
     /// How the file's columns were interpreted. `None` for ISO 20022, and until the header is found.
-    pub(crate) reading: Option<TableReading>,
+    pub(crate) reading: Option<ReadingReport>,
     /// The number of lines in the file, or `None` until the file has been read once.
     pub(crate) lines: Option<u64>,
     /// The number of lines with each status, keyed by status name.
@@ -65,7 +65,7 @@ pub(crate) struct UploadPass {
     pub(crate) awaited: Option<u64>,
     /// The totals that the file would move, as calculated by a dry run.
     pub(crate) sums: Vec<FileSumView>,
-    pub(crate) end: Option<PassEnd>,
+    pub(crate) end: Option<RunOutcome>,
     /// Whether the requested settlement was replaced by another dry run, because the date or the address book had
     /// changed.
     pub(crate) is_repeated: bool,
@@ -74,9 +74,9 @@ pub(crate) struct UploadPass {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum PassEnd {
-    Answered { answer: SpooledFile, media_type: String, extension: &'static str },
-    Questions(Vec<FileQuestion>),
+pub(crate) enum RunOutcome {
+    Completed { answer: SpooledFile, media_type: String, extension: &'static str },
+    Ambiguous(Vec<FileQuestion>),
     Failed(Box<ProblemDetails>),
     Stopped,
 }
@@ -88,7 +88,7 @@ impl Uploads {
             let idle = all.iter().position(|upload| upload.lock().end.is_some());
             all.remove(idle.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
         }
-        let pass = Mutex::new(UploadPass { end: Some(PassEnd::Stopped), ..UploadPass::default() });
+        let pass = Mutex::new(UploadRun { end: Some(RunOutcome::Stopped), ..UploadRun::default() });
         let upload = Arc::new(Upload { id, name, owner: Arc::clone(&by.token), file, pass });
         all.push_back(Arc::clone(&upload));
         Ok(upload)
@@ -102,7 +102,7 @@ impl Uploads {
 }
 
 impl Upload {
-    pub(crate) fn pass(&self) -> UploadPass {
+    pub(crate) fn pass(&self) -> UploadRun {
         self.lock().clone()
     }
 
@@ -124,7 +124,7 @@ impl Upload {
         let read_with = Some((engine.day().time_zone().date_at(engine.day().now()).into(), engine.names().book()));
         let (options, is_repeated) = match &pass.end {
             Some(_) if asked.dry_run => (asked, false),
-            Some(PassEnd::Answered { .. }) if pass.options.dry_run => {
+            Some(RunOutcome::Completed { .. }) if pass.options.dry_run => {
                 let is_stale = pass.read_with != read_with;
                 (FileOptions { dry_run: is_stale, ..pass.options.clone() }, is_stale)
             }
@@ -133,12 +133,12 @@ impl Upload {
         let (reading, save_as) =
             (pass.reading.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
         *pass =
-            UploadPass { options: options.clone(), save_as, reading, read_with, is_repeated, ..UploadPass::default() };
+            UploadRun { options: options.clone(), save_as, reading, read_with, is_repeated, ..UploadRun::default() };
         let (upload, desk, by, stop) = (Arc::clone(self), Arc::clone(desk), Arc::clone(by), pass.stop.clone());
         drop(seams::tasks::spawn(async move {
             let end = match stop.run_until_cancelled(upload.run(&desk, by, options)).await {
-                Some(end) => end.unwrap_or_else(|failure| PassEnd::Failed(failure.0)),
-                None => PassEnd::Stopped,
+                Some(end) => end.unwrap_or_else(|failure| RunOutcome::Failed(failure.0)),
+                None => RunOutcome::Stopped,
             };
             upload.lock().end = Some(end);
         }));
@@ -149,7 +149,7 @@ impl Upload {
         desk: &Arc<Desk>,
         by: Arc<Principal>,
         options: FileOptions,
-    ) -> Result<PassEnd, HttpFailure> {
+    ) -> Result<RunOutcome, HttpFailure> {
         let (engine, files) = (&desk.engine, desk.engine.files());
         let reviewed = match files
             .review(
@@ -163,7 +163,7 @@ impl Upload {
             Err(FileFault::Questions(asked)) => {
                 let mut pass = self.lock();
                 (pass.reading, pass.options.dry_run) = (asked.reading, true);
-                return Ok(PassEnd::Questions(asked.questions));
+                return Ok(RunOutcome::Ambiguous(asked.questions));
             }
             reviewed => reviewed.map_err(file_failure)?,
         };
@@ -188,15 +188,15 @@ impl Upload {
             part.reports.iter().for_each(|report| pass.record(report));
             part.answer
         });
-        Ok(PassEnd::Answered { answer: engine.spool().store(bytes).await?, media_type, extension })
+        Ok(RunOutcome::Completed { answer: engine.spool().store(bytes).await?, media_type, extension })
     }
 
-    fn lock(&self) -> MutexGuard<'_, UploadPass> {
+    fn lock(&self) -> MutexGuard<'_, UploadRun> {
         self.pass.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl UploadPass {
+impl UploadRun {
     pub(crate) fn count(&self, status: LineStatus) -> u64 {
         self.counts.get(status.name()).copied().unwrap_or_default()
     }
@@ -208,7 +208,7 @@ impl UploadPass {
 
     fn record(&mut self, report: &LineReport) {
         *self.counts.entry(report.status_name()).or_default() += 1;
-        let awaits = report.kept.is_some_and(|kept| kept.status == KeptStatus::AwaitingApproval);
+        let awaits = report.kept.is_some_and(|kept| kept.status == QueuedStatus::AwaitingApproval);
         self.awaited = self.awaited.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
         self.settled_before += u64::from(report.has_settled_before);
         let shown = if report.status == LineStatus::Failed { &mut self.failed } else { &mut self.first };

@@ -61,7 +61,7 @@ use crate::http::guard::guard;
 pub(crate) use components::file_stem;
 
 /// The Content Security Policy, which forbids inline code, external resources and framing.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
@@ -115,7 +115,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
 /// Declares the query parameters and form fields that each route accepts. All others are refused.
 fn declared() -> DeclaredRoutes {
     use DeclaredBody::{Form, None, Other};
-    const INSTRUCTION: &[&str] = &[
+    const INSTRUCTION_FIELDS: &[&str] = &[
         "action",
         "party",
         "counterparty",
@@ -127,7 +127,7 @@ fn declared() -> DeclaredRoutes {
         "expires_in",
         "terms",
     ];
-    const ANSWERS: &[&str] = &[
+    const FILE_OPTION_FIELDS: &[&str] = &[
         "action",
         "keep",
         "party",
@@ -143,19 +143,19 @@ fn declared() -> DeclaredRoutes {
         "mapping-saved",
         "save_mapping",
     ];
-    const BLOTTER: &[&str] = blotter::PARAMETERS;
-    const PROPOSAL_ANSWER: &[&str] = &["action", "party", "terms", "reference"];
-    const PARTY: &[&str] = &["name", "key", "address"];
-    const TOKEN: &[&str] = &["token", "party", "rights", "sight"];
-    const ASSET: &[&str] = &["issuer", "symbol", "name", "decimals"];
+    const BLOTTER_PARAMETERS: &[&str] = blotter::PARAMETERS;
+    const PROPOSAL_RESPONSE_FIELDS: &[&str] = &["action", "party", "terms", "reference"];
+    const PARTY_FIELDS: &[&str] = &["name", "key", "address"];
+    const TOKEN_FIELDS: &[&str] = &["token", "party", "rights", "sight"];
+    const ASSET_FIELDS: &[&str] = &["issuer", "symbol", "name", "decimals"];
     const PARTY_FORMS: &[&str] =
         &["name", "key", "address", "token", "party", "rights", "sight", "issuer", "symbol", "decimals"];
     DeclaredRoutes::default()
-        .with("GET", "/", BLOTTER, None)
-        .with("GET", "/blotter", BLOTTER, None)
-        .with("GET", "/new", INSTRUCTION, None)
-        .with("POST", "/new", &[], Form(INSTRUCTION))
-        .with("POST", "/new/review", &[], Form(INSTRUCTION))
+        .with("GET", "/", BLOTTER_PARAMETERS, None)
+        .with("GET", "/blotter", BLOTTER_PARAMETERS, None)
+        .with("GET", "/new", INSTRUCTION_FIELDS, None)
+        .with("POST", "/new", &[], Form(INSTRUCTION_FIELDS))
+        .with("POST", "/new/review", &[], Form(INSTRUCTION_FIELDS))
         .with("GET", "/instructions", queued_list::PARAMETERS, None)
         .with("POST", "/instructions", &[], Form(queue_form::FIELDS))
         .with("GET", "/instructions/new", queue_form::FIELDS, None)
@@ -175,21 +175,21 @@ fn declared() -> DeclaredRoutes {
             None,
         )
         .with("GET", "/files", &["after"], None)
-        .with("POST", "/settlements/{position}", &[], Form(PROPOSAL_ANSWER))
-        .with("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_ANSWER))
+        .with("POST", "/settlements/{position}", &[], Form(PROPOSAL_RESPONSE_FIELDS))
+        .with("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_RESPONSE_FIELDS))
         .with("POST", "/files", &["name"], Other)
         .with("GET", "/files/{id}", &["status", "after"], None)
         .with("POST", "/files/{id}/approve", &[], Form(&["digest"]))
-        .with("POST", "/files/{id}", &[], Form(ANSWERS))
+        .with("POST", "/files/{id}", &[], Form(FILE_OPTION_FIELDS))
         .with("GET", "/parties", PARTY_FORMS, None)
-        .with("POST", "/parties", &[], Form(PARTY))
-        .with("POST", "/parties/review", &[], Form(PARTY))
-        .with("POST", "/tokens", &[], Form(TOKEN))
-        .with("POST", "/tokens/review", &[], Form(TOKEN))
+        .with("POST", "/parties", &[], Form(PARTY_FIELDS))
+        .with("POST", "/parties/review", &[], Form(PARTY_FIELDS))
+        .with("POST", "/tokens", &[], Form(TOKEN_FIELDS))
+        .with("POST", "/tokens/review", &[], Form(TOKEN_FIELDS))
         .with("GET", "/passes", &["party"], None)
         .with("POST", "/passes", &[], Form(&["content", "signature", "key"]))
-        .with("POST", "/assets", &[], Form(ASSET))
-        .with("POST", "/assets/review", &[], Form(ASSET))
+        .with("POST", "/assets", &[], Form(ASSET_FIELDS))
+        .with("POST", "/assets/review", &[], Form(ASSET_FIELDS))
         .with("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)
         .with("GET", "/statements", statement::PARAMETERS, None)
         .with("GET", "/statements/download", statement::DOWNLOAD_PARAMETERS, None)
@@ -226,7 +226,7 @@ async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next:
         None => response,
     };
     let headers = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),

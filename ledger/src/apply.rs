@@ -27,7 +27,7 @@ use crate::contract::Contract;
 use crate::effects::{Refund, refunds};
 use crate::entry::CertifiedBundle;
 use crate::history::KeptHistory;
-use crate::id_map::SeededIds;
+use crate::id_map::IdHasherBuilder;
 use crate::identifier::{Hash, OutputId, TermsId, TransactionId, canonical_bytes};
 use crate::limits::Limits;
 use crate::note::{AssetDescription, Note};
@@ -43,7 +43,7 @@ use authority::BatchPolicies;
 pub use authority::{PolicyEffects, PolicyRefusal, PolicyTable, PolicyView};
 pub use decode::DecodedBundle;
 use prepare::PreparedMember;
-use resolve::Resolved;
+use resolve::ResolvedTransaction;
 
 /// A bundle whose certificates were checked against the active validator set.
 #[derive(Debug, Clone)]
@@ -268,7 +268,7 @@ pub fn apply_with_policies(
     assert_eq!(bundle.protocol, context.protocol, "a bundle is decoded for the active version");
     let members = prepare::prepare_members(view, policies, threads, context, bundle)?;
     assert_eq!(members.len(), bundle.layout.members().len(), "every member of the bundle has one slot");
-    let hashing = SeededIds::new(bundle.layout.digest().as_bytes());
+    let hashing = IdHasherBuilder::new(bundle.layout.digest().as_bytes());
     let mut policies = BatchPolicies::new(policies, context.log_time);
     let placed = prepare::place(&members, bundle.layout.submissions(), context, &mut policies, hashing)?;
     let components = &bundle.components;
@@ -304,7 +304,7 @@ struct SequencedMember {
 
 /// One submission: a single transaction or an atomic group.
 #[derive(Debug, Clone)]
-struct Unit {
+struct SequencedSubmission {
     /// The submission's newly sequenced transactions, as a range of [`SequencedBundle::transactions`].
     places: Range<usize>,
     /// The index of the first group member that was already sequenced, if any. It causes the other members to be
@@ -313,12 +313,12 @@ struct Unit {
 }
 
 /// A bundle whose transactions have been assigned log positions but not yet outcomes.
-struct Placement {
+struct SequencedBundle {
     transactions: Vec<SequencedMember>,
-    units: Vec<Unit>,
+    units: Vec<SequencedSubmission>,
     results: Vec<MemberResult>,
     has_commands: bool,
-    hashing: SeededIds,
+    hashing: IdHasherBuilder,
 }
 
 fn parallel_resolve(
@@ -326,12 +326,12 @@ fn parallel_resolve(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     members: &[Option<PreparedMember<'_>>],
-    placed: &Placement,
+    placed: &SequencedBundle,
     components: &[Vec<usize>],
-) -> Result<Vec<Option<Resolved>>, ViewFault> {
+) -> Result<Vec<Option<ResolvedTransaction>>, ViewFault> {
     let resolved =
         parallel::map(threads, components, |units| resolve::resolve_component(view, context, members, placed, units));
-    let mut by_place: Vec<Option<Resolved>> = placed.transactions.iter().map(|_| None).collect();
+    let mut by_place: Vec<Option<ResolvedTransaction>> = placed.transactions.iter().map(|_| None).collect();
     for component in resolved {
         for (place, outcome) in component? {
             let slot = by_place.get_mut(place).expect("only sequenced transactions are resolved");
@@ -345,8 +345,8 @@ fn assemble(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     members: &[Option<PreparedMember<'_>>],
-    placed: Placement,
-    resolved: Vec<Option<Resolved>>,
+    placed: SequencedBundle,
+    resolved: Vec<Option<ResolvedTransaction>>,
 ) -> BatchEffects {
     let mut effects = BatchEffects { results: placed.results, ..BatchEffects::default() };
     let created = resolved.iter().flatten().map(|resolved| resolved.created.len()).sum();

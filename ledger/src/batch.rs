@@ -179,9 +179,9 @@ impl BatchRecord {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         const RECORD_BYTES: usize = 96;
-        const REST_BYTES: usize = 1024;
+        const OVERHEAD_BYTES: usize = 1024;
         let records_bytes = self.records.len().saturating_mul(RECORD_BYTES);
-        let bytes_about = self.bundle.len().saturating_add(records_bytes).saturating_add(REST_BYTES);
+        let bytes_about = self.bundle.len().saturating_add(records_bytes).saturating_add(OVERHEAD_BYTES);
         let mut bytes = Vec::with_capacity(bytes_about);
         append_canonical_bytes(&mut bytes, self);
         bytes
@@ -201,8 +201,8 @@ impl BatchRecord {
     /// Estimates the bytes that the inputs of commands occupy in this record, including their ids in the outcomes.
     #[must_use]
     pub const fn chosen_bytes_about(&self) -> usize {
-        const CHOSEN_BYTES: usize = 256;
-        self.chosen.len().saturating_mul(CHOSEN_BYTES)
+        const COMMAND_INPUT_BYTES: usize = 256;
+        self.chosen.len().saturating_mul(COMMAND_INPUT_BYTES)
     }
 
     /// Returns, for each input of a committed `Movements` transaction, in order, the log position of the transaction

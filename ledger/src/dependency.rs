@@ -21,7 +21,7 @@ use std::hash::BuildHasher;
 use hashbrown::HashTable;
 
 use crate::effects::Effects;
-use crate::id_map::SeededIds;
+use crate::id_map::IdHasherBuilder;
 use crate::identifier::{OutputId, TransactionId, tagged_hash};
 
 /// How two transactions conflict over an output.
@@ -68,7 +68,7 @@ impl Dependencies {
         let transactions: Vec<TransactionId> = batch.iter().map(|(id, _)| *id).collect();
         let names: Vec<&[u8]> = transactions.iter().map(|id| id.as_bytes().as_slice()).collect();
         let outputs = batch.iter().map(|(_, effects)| effects.changed_count()).sum();
-        let mut histories = Histories::new(SeededIds::new(&tagged_hash(b"seriatim depends", &names)), outputs);
+        let mut histories = AccessTable::new(IdHasherBuilder::new(&tagged_hash(b"seriatim depends", &names)), outputs);
         let mut dependencies = Self { transactions, conflicts: Vec::new(), levels: Vec::new(), deciding: Vec::new() };
         for (place, (_, effects)) in batch.iter().enumerate() {
             let before = dependencies.conflicts.len();
@@ -187,14 +187,14 @@ fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> 
 
 /// The latest accesses to each output. The hash table holds only indices into a list, because most outputs are accessed
 /// once, and a table with a few bytes per output stays in the CPU caches even for a large batch.
-struct Histories<'a> {
-    hashing: SeededIds,
+struct AccessTable<'a> {
+    hashing: IdHasherBuilder,
     places: HashTable<usize>,
     found: Vec<(&'a [u8; 32], LastAccesses)>,
 }
 
-impl<'a> Histories<'a> {
-    fn new(hashing: SeededIds, outputs: usize) -> Self {
+impl<'a> AccessTable<'a> {
+    fn new(hashing: IdHasherBuilder, outputs: usize) -> Self {
         Self { hashing, places: HashTable::with_capacity(outputs), found: Vec::with_capacity(outputs) }
     }
 

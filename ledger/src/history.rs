@@ -17,7 +17,7 @@ const MARKS_PER_PERIOD: u64 = 32;
 const MARKS_MAX: usize = 256;
 /// A gap between two marks counts as a clock jump if it exceeds both this many milliseconds and twice the normal
 /// interval between marks.
-const LEAP_MS_MIN: u64 = 3_600_000;
+const CLOCK_JUMP_MS_MIN: u64 = 3_600_000;
 
 /// A pruning boundary: a point between two batches at which the retained history can begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -117,7 +117,7 @@ impl KeptHistory {
         let step = keep_ms / MARKS_PER_PERIOD;
         let times = || self.marks.iter().map(|mark| mark.log_time.unix_millis());
         let gaps = times().zip(times().skip(1)).map(|(before, after)| after.saturating_sub(before));
-        let leaps = gaps.filter(|gap| *gap > step.saturating_mul(2).max(LEAP_MS_MIN));
+        let leaps = gaps.filter(|gap| *gap > step.saturating_mul(2).max(CLOCK_JUMP_MS_MIN));
         leaps.reduce(|total, gap| total.saturating_sub(step).saturating_add(gap)).unwrap_or(0)
     }
 }
@@ -127,7 +127,7 @@ impl KeptHistory {
 mod tests {
     use super::*;
 
-    const VALIDITY: u64 = 1_000;
+    const VALIDITY_MS: u64 = 1_000;
 
     fn time(batch: u64) -> LogTime {
         LogTime::from_unix_millis(batch * 100)
@@ -142,12 +142,12 @@ mod tests {
     fn after(batches: std::ops::RangeInclusive<u64>, keep_ms: Option<u64>) -> KeptHistory {
         let mut history = KeptHistory::default();
         for batch in batches {
-            advance(&mut history, batch, keep_ms, VALIDITY);
+            advance(&mut history, batch, keep_ms, VALIDITY_MS);
             let kept = batch * 100 - history.beginning().log_time.unix_millis();
             let keep = keep_ms.unwrap_or(u64::MAX);
             assert!(history.beginning() == Mark::BEGINNING || kept >= keep, "{batch}: {kept} ms are retained");
             // Allow one interval between marks (1/32 of the period), plus three batches.
-            let keep = keep.max(VALIDITY);
+            let keep = keep.max(VALIDITY_MS);
             assert!(kept <= keep.saturating_add(keep / MARKS_PER_PERIOD).saturating_add(300), "{batch}: {kept} ms");
         }
         history
@@ -197,7 +197,7 @@ mod tests {
         let beginning = history.beginning();
         // The last pruned transaction was sequenced one batch before the retained history, and had the longest
         // validity.
-        let latest = time(beginning.batch - 1).plus_millis(VALIDITY);
+        let latest = time(beginning.batch - 1).plus_millis(VALIDITY_MS);
         assert!(history.may_have_forgotten(latest));
         assert!(latest <= time(2_000));
         assert!(!history.may_have_forgotten(latest.plus_millis(1)));
@@ -220,15 +220,15 @@ mod tests {
     fn a_longer_retention_does_not_bring_forgotten_history_back() {
         let mut history = after(1..=2_000, Some(2_000));
         let beginning = history.beginning();
-        advance(&mut history, 2_001, None, VALIDITY);
+        advance(&mut history, 2_001, None, VALIDITY_MS);
         assert_eq!(history.beginning(), beginning);
         for batch in 2_002..=2_100 {
-            advance(&mut history, batch, Some(1_000_000), VALIDITY);
+            advance(&mut history, batch, Some(1_000_000), VALIDITY_MS);
         }
         assert_eq!(history.beginning(), beginning);
         for batch in 2_101..=100_000 {
             let keep = if batch % 2 == 0 { 1_000 } else { u64::MAX };
-            advance(&mut history, batch, Some(keep), VALIDITY);
+            advance(&mut history, batch, Some(keep), VALIDITY_MS);
         }
         assert!(history.marks.len() <= MARKS_MAX);
         assert!(history.beginning().batch > 99_000);

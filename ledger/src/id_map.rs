@@ -9,15 +9,15 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher};
 
 /// A map keyed by identifiers.
-pub(crate) type IdMap<K, V> = HashMap<K, V, SeededIds>;
+pub(crate) type IdMap<K, V> = HashMap<K, V, IdHasherBuilder>;
 
 /// A seeded [`BuildHasher`] for an [`IdMap`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SeededIds {
+pub(crate) struct IdHasherBuilder {
     seed: [u64; 2],
 }
 
-impl SeededIds {
+impl IdHasherBuilder {
     /// Takes the seed from 32 bytes that depend on all keys of the map.
     pub(crate) fn new(entropy: &[u8; 32]) -> Self {
         Self { seed: leading_words(entropy).unwrap_or_default() }
@@ -29,7 +29,7 @@ impl SeededIds {
     }
 }
 
-impl BuildHasher for SeededIds {
+impl BuildHasher for IdHasherBuilder {
     type Hasher = IdHasher;
 
     fn build_hasher(&self) -> IdHasher {

@@ -149,17 +149,17 @@ pub fn tagged_hash(domain: &[u8; DOMAIN_BYTES], parts: &[&[u8]]) -> [u8; 32] {
 }
 
 /// Longest message that [`tagged_hash_of`] builds on the stack, in bytes. The message of every output fits.
-const STACK_BYTES: usize = 320;
+const STACK_BUFFER_BYTES: usize = 320;
 
 /// BLAKE3 over a domain tag, the parts, and a value's canonical encoding.
 #[must_use]
 pub(crate) fn tagged_hash_of<T: BorshSerialize>(domain: &[u8; DOMAIN_BYTES], parts: &[&[u8]], value: &T) -> [u8; 32] {
-    let mut message = [0; STACK_BYTES];
+    let mut message = [0; STACK_BUFFER_BYTES];
     let mut unwritten = message.as_mut_slice();
     let written =
         unwritten.write_all(domain).and_then(|()| parts.iter().try_for_each(|part| unwritten.write_all(part)));
     if written.and_then(|()| value.serialize(&mut unwritten)).is_ok() {
-        let length = STACK_BYTES.saturating_sub(unwritten.len());
+        let length = STACK_BUFFER_BYTES.saturating_sub(unwritten.len());
         return *blake3::hash(message.get(..length).unwrap_or_default()).as_bytes();
     }
     let content = canonical_bytes(value);

@@ -20,7 +20,7 @@ impl Parallel for Serial {
 
 /// The number of items per job. Decoding and hashing one transaction takes a few microseconds and dispatching a job
 /// takes about one, so the dispatch overhead is small.
-const CHUNK: usize = 16;
+const ITEMS_PER_JOB: usize = 16;
 
 /// The results of `job` for each item, in the order of the items, whatever order the jobs ran in.
 ///
@@ -31,10 +31,10 @@ where
     T: Sync,
     R: Send + Sync,
 {
-    if items.len() <= CHUNK {
+    if items.len() <= ITEMS_PER_JOB {
         return items.iter().map(job).collect();
     }
-    let chunks: Vec<&[T]> = items.chunks(CHUNK).collect();
+    let chunks: Vec<&[T]> = items.chunks(ITEMS_PER_JOB).collect();
     let slots: Vec<OnceLock<Vec<R>>> = chunks.iter().map(|_| OnceLock::new()).collect();
     parallel.for_each(chunks.len(), &|position| {
         if let (Some(chunk), Some(slot)) = (chunks.get(position), slots.get(position)) {

@@ -181,13 +181,13 @@ pub fn verifying_once<T>(run: impl FnOnce() -> T) -> T {
 }
 
 /// The largest number of signatures for which individual verification is no slower than batch verification.
-const UNBATCHED_MAX: usize = 1;
+const UNBATCHED_SIGNATURES_MAX: usize = 1;
 
 /// Whether all signatures are valid. For many signatures, this takes about a third of the time of verifying each
 /// separately. The result is deterministic.
 #[must_use]
 pub fn all_hold(claims: &[SignatureClaim]) -> bool {
-    if is_caching() || claims.len() <= UNBATCHED_MAX {
+    if is_caching() || claims.len() <= UNBATCHED_SIGNATURES_MAX {
         return claims.iter().all(SignatureClaim::holds);
     }
     equation::holds(claims)
@@ -197,7 +197,7 @@ pub fn all_hold(claims: &[SignatureClaim]) -> bool {
 #[must_use]
 pub fn first_false(claims: &[SignatureClaim]) -> Option<usize> {
     // Skip `all_hold` for small inputs, where it would only duplicate the individual checks below.
-    if claims.len() > UNBATCHED_MAX && all_hold(claims) {
+    if claims.len() > UNBATCHED_SIGNATURES_MAX && all_hold(claims) {
         return None;
     }
     claims.iter().position(|claim| !claim.holds())
@@ -213,10 +213,10 @@ mod tests {
     use crate::identifier::bytes_of;
 
     /// A point of order 8, as a key.
-    const TORSION: &str = "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a";
+    const SMALL_ORDER_KEY: &str = "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a";
 
     fn hold_as_batch(claims: &[SignatureClaim]) -> bool {
-        let many = claims.iter().copied().cycle().take(claims.len().max(UNBATCHED_MAX + 1));
+        let many = claims.iter().copied().cycle().take(claims.len().max(UNBATCHED_SIGNATURES_MAX + 1));
         all_hold(&many.collect::<Vec<_>>())
     }
 
@@ -227,7 +227,7 @@ mod tests {
         let mut neutral = [0; 64];
         neutral[0] = 1;
         // not parsed as a party, which would fail for a key of small order
-        let signer = Party::from_bytes(bytes_of(TORSION).expect("64 digits"));
+        let signer = Party::from_bytes(bytes_of(SMALL_ORDER_KEY).expect("64 digits"));
         let claim = |number| SignatureClaim {
             signer,
             message: message(b"seriatim sign tx", &[number; 32]),

@@ -95,7 +95,7 @@ pub(crate) fn permit(peer: Peer, method: Method, body: &[u8]) -> Result<(), Prob
 mod tests {
     use super::*;
 
-    const STRANGERS: [Peer; 4] =
+    const UNAUTHORISED_PEERS: [Peer; 4] =
         [Peer::Unknown, Peer::WithoutRole, Peer::Known(Role::Prover), Peer::Known(Role::Client)];
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
             assert_eq!(permit(Peer::Known(Role::Node(1)), *method, b"").is_ok(), !validators, "{method:?}");
             assert_eq!(permit(Peer::Known(Role::Validator), *method, b"").is_ok(), validators, "{method:?}");
             assert!(permit(Peer::Known(Role::Operator), *method, b"").is_err(), "{method:?}");
-            for peer in STRANGERS {
+            for peer in UNAUTHORISED_PEERS {
                 assert!(permit(peer, *method, b"").is_err(), "{peer:?} {method:?}");
             }
             assert!(permit(Peer::Plain, *method, b"").is_ok());

@@ -58,17 +58,17 @@ use tonic::transport::Channel;
 use crate::access::ExpectedRole;
 use crate::gateway::GatewayOptions;
 use crate::integrity::Integrity;
-use crate::message_limits::Intake;
+use crate::message_limits::MessageLimits;
 use crate::network::{Channels, TrafficClass};
 use crate::replica::Replica;
-use fair_queue::Turns;
+use fair_queue::FairQueue;
 use progress::Outage;
-use rates::Rates;
+use rates::ClientRateLimiter;
 use reader::VerifiedCredentials;
 use updates::{RecentUpdates, SharedFeed};
 
+pub use rates::RateLimitKey;
 pub(crate) use rates::RateMetrics;
-pub use rates::Subject;
 pub use reader::Reader;
 
 /// How long a read may wait for the requested freshness. Longer than an election.
@@ -78,7 +78,7 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const ENVELOPE_KEY: &str = "seriatim-envelope-bin";
 
 /// A client for another member's admin service.
-pub(crate) type MemberAdmin = AdminClient<InterceptedService<Channel, Addressed>>;
+pub(crate) type MemberAdminClient = AdminClient<InterceptedService<Channel, EnvelopeInterceptor>>;
 
 /// Fetches another member's status without gRPC, for use in simulations.
 pub type MemberStatusSource =
@@ -86,9 +86,9 @@ pub type MemberStatusSource =
 
 /// Adds an envelope to requests.
 #[derive(Debug, Clone)]
-pub(crate) struct Addressed(MetadataValue<Binary>);
+pub(crate) struct EnvelopeInterceptor(MetadataValue<Binary>);
 
-impl Interceptor for Addressed {
+impl Interceptor for EnvelopeInterceptor {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
         request.metadata_mut().insert_bin(ENVELOPE_KEY, self.0.clone());
         Ok(request)
@@ -136,12 +136,12 @@ struct ApiInner {
     recent: RecentUpdates,
     feed: SharedFeed,
     credentials: VerifiedCredentials,
-    intake: Intake,
+    intake: MessageLimits,
     unattested: std::sync::Mutex<proof_health::WaitingBatch>,
     unarchived: std::sync::Mutex<proof_health::WaitingBatch>,
     idempotency_keys: IdempotencyKeys,
-    rates: Rates,
-    turns: Turns,
+    rates: ClientRateLimiter,
+    turns: FairQueue,
     /// Allows one backup at a time, because each keeps a snapshot on disk.
     backups: Arc<Semaphore>,
     backup_reports: diagnostics::BackupReports,
@@ -173,12 +173,12 @@ impl Api {
             recent: RecentUpdates::default(),
             feed: SharedFeed::default(),
             credentials: VerifiedCredentials::default(),
-            intake: Intake::default(),
+            intake: MessageLimits::default(),
             unattested: std::sync::Mutex::default(),
             unarchived: std::sync::Mutex::default(),
             idempotency_keys: IdempotencyKeys::default(),
-            rates: Rates::new(gateway.client_rate),
-            turns: Turns::new(gateway),
+            rates: ClientRateLimiter::new(gateway.client_rate),
+            turns: FairQueue::new(gateway),
             backups: Arc::new(Semaphore::new(1)),
             backup_reports: diagnostics::BackupReports::default(),
             prover_reports: diagnostics::ProverReports::default(),
@@ -243,7 +243,7 @@ impl Api {
     }
 
     /// The memory limit for incomplete client messages.
-    pub(crate) fn intake(&self) -> &Intake {
+    pub(crate) fn intake(&self) -> &MessageLimits {
         &self.0.intake
     }
 
@@ -264,12 +264,12 @@ impl Api {
     }
 
     /// The rate limits of clients.
-    fn rates(&self) -> &Rates {
+    fn rates(&self) -> &ClientRateLimiter {
         &self.0.rates
     }
 
     /// Returns the fair queue that admits clients to the gateway, resized to the gateway's current window.
-    fn turns(&self) -> &Turns {
+    fn turns(&self) -> &FairQueue {
         if let Ok(replica) = self.replica() {
             self.0.turns.resize(replica.gateway().window());
         }
@@ -281,13 +281,16 @@ impl Api {
     }
 
     /// Connects to another member's admin service. The client adds the required envelope to every request.
-    pub(crate) async fn admin_of(&self, node: NodeId) -> Result<MemberAdmin, Problem> {
+    pub(crate) async fn admin_of(&self, node: NodeId) -> Result<MemberAdminClient, Problem> {
         let unreachable = |why: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {why}"));
         let peers = self.replica()?.peers();
         let address = peers.address_of(node).ok_or_else(|| unreachable("not a member".to_owned()))?;
         let connection = self.channels().get(&address, ExpectedRole::Member(node), TrafficClass::Control).await;
         let channel = connection.map_err(|why| unreachable(why.to_string()))?.channel;
-        Ok(AdminClient::with_interceptor(channel, Addressed(MetadataValue::from_bytes(&peers.seal(node, &[])))))
+        Ok(AdminClient::with_interceptor(
+            channel,
+            EnvelopeInterceptor(MetadataValue::from_bytes(&peers.seal(node, &[]))),
+        ))
     }
 
     /// The status of another member.

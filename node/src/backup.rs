@@ -22,13 +22,13 @@ pub use fault::BackupFault;
 pub use manifest::{BackupManifest, BackupOrigin};
 pub use restore::{LostChanges, RestoreSummary, Successor, continue_ledger, refuse_unfinished, restore};
 pub use signatures::verify_signatures;
-pub use verify::{Backup, BackupSource, Contents};
+pub use verify::{Backup, BackupContents, BackupSource};
 pub use writer::{BackupWriter, ReceivedSize};
 
 /// The file that describes a backup.
-pub const MANIFEST: &str = "manifest.json";
+pub const MANIFEST_FILE: &str = "manifest.json";
 /// The directory of the snapshot's files.
-pub const FILES: &str = "files";
+pub const FILES_DIRECTORY: &str = "files";
 
 /// A progress callback that receives the number of bytes processed and the total number of bytes.
 pub type BackupProgress<'a> = &'a dyn Fn(u64, u64);

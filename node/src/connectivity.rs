@@ -26,24 +26,24 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use validator::CertificateSupply;
 
-use self::detector::{FaultDetector, PathSample, REPORT_LIFETIME, SAMPLE_INTERVAL};
+use self::detector::{ConnectivitySample, FaultDetector, REPORT_LIFETIME, SAMPLE_INTERVAL};
 use self::links::Links;
 use self::relay::RelayRequest;
-use crate::message_prefix::Mark;
+use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
 use crate::replica::Replica;
 
-pub(crate) use self::detector::{Impact, PathFault, PathFaults};
+pub(crate) use self::detector::{ConnectivityFault, ConnectivityFaults, FaultImpact};
 
 /// The prefix of a [`ConnectivityRequest`] and of its response.
-pub(crate) const MARK: Mark = Mark(b"\xffpaths\xff\x01");
+pub(crate) const CONNECTIVITY_PREFIX: MessagePrefix = MessagePrefix(b"\xffpaths\xff\x01");
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a probe, unless the timers allow for very long round trips.
 const PROBE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
-pub(crate) enum PathRequest {
-    /// Asks for a [`PathReport`]. It includes the sender's own state, for a receiver that cannot connect to any peer.
+pub(crate) enum ConnectivityRequest {
+    /// Asks for a [`ConnectivityReport`]. It includes the sender's own state, for a receiver that cannot connect to any peer.
     Probe {
         can_settle: bool,
     },
@@ -52,7 +52,7 @@ pub(crate) enum PathRequest {
 
 /// The response to a probe.
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
-struct PathReport {
+struct ConnectivityReport {
     can_settle: bool,
     /// The members that responded to the reporting node's latest probe.
     reaches: Vec<NodeId>,
@@ -61,20 +61,20 @@ struct PathReport {
 /// A node's connectivity state, and the [`Transport`] that routes around a broken link to the leader. Clones share the
 /// state.
 #[derive(Debug, Clone)]
-pub struct Paths(Arc<PathsInner>);
+pub struct Connectivity(Arc<ConnectivityInner>);
 
 #[derive(Debug)]
-struct PathsInner {
+struct ConnectivityInner {
     peers: Peers,
     links: watch::Sender<Links>,
     detector: Mutex<FaultDetector>,
     relayed_calls: AtomicU64,
 }
 
-impl Paths {
+impl Connectivity {
     pub(crate) fn new(peers: Peers) -> Self {
         let (links, detector, relayed_calls) = Default::default();
-        Self(Arc::new(PathsInner { peers, links, detector, relayed_calls }))
+        Self(Arc::new(ConnectivityInner { peers, links, detector, relayed_calls }))
     }
 
     /// The number of calls that this node has sent to the leader through another node.
@@ -95,21 +95,23 @@ impl Paths {
     }
 
     /// Returns the connectivity faults that have lasted long enough to be reported.
-    pub(crate) fn faults(&self) -> PathFaults {
+    pub(crate) fn faults(&self) -> ConnectivityFaults {
         self.detector().faults(Instant::now())
     }
 
     /// Responds to a probe or a relay request. The response to an unknown request is empty.
-    pub(crate) async fn answer(&self, request: Option<PathRequest>) -> Bytes {
+    pub(crate) async fn answer(&self, request: Option<ConnectivityRequest>) -> Bytes {
         match request {
-            Some(PathRequest::Probe { can_settle }) => {
+            Some(ConnectivityRequest::Probe { can_settle }) => {
                 if can_settle {
                     self.detector().record_settling_peer(Instant::now());
                 }
                 let reaches = self.0.links.borrow().reached();
-                MARK.encode(&PathReport { can_settle: self.detector().can_settle(), reaches })
+                CONNECTIVITY_PREFIX.encode(&ConnectivityReport { can_settle: self.detector().can_settle(), reaches })
             }
-            Some(PathRequest::Relay(request)) => MARK.encode(&request.deliver(&self.0.peers).await),
+            Some(ConnectivityRequest::Relay(request)) => {
+                CONNECTIVITY_PREFIX.encode(&request.deliver(&self.0.peers).await)
+            }
             None => Bytes::new(),
         }
     }
@@ -154,10 +156,11 @@ async fn probe_members(replica: &Replica) {
 
 async fn probe(replica: Replica, node: NodeId, at: Address) {
     let (paths, sent) = (replica.paths(), Instant::now());
-    let request = MARK.encode(&PathRequest::Probe { can_settle: paths.detector().can_settle() });
+    let request = CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Probe { can_settle: paths.detector().can_settle() });
     let timeout = PROBE_TIMEOUT_MIN.max(replica.sequencer().options().rtt_max() * 4);
     let response = paths.0.peers.call_node(node, &at, Method::Status, request, timeout).await;
-    let report = response.map(|response| MARK.decode::<PathReport>(&response).unwrap_or_default());
+    let report =
+        response.map(|response| CONNECTIVITY_PREFIX.decode::<ConnectivityReport>(&response).unwrap_or_default());
     if report.as_ref().is_ok_and(|report| report.can_settle) {
         paths.detector().record_settling_peer(sent);
     }
@@ -168,7 +171,7 @@ async fn probe(replica: Replica, node: NodeId, at: Address) {
 }
 
 /// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
-fn sample(replica: &Replica) -> Option<PathSample> {
+fn sample(replica: &Replica) -> Option<ConnectivitySample> {
     let (sequencer, configuration) = (replica.sequencer(), replica.state().configuration());
     replica.pool().set_standbys(standbys(replica, configuration.nodes));
     let supply = replica.pool().check_supply(&configuration.validators);
@@ -178,7 +181,7 @@ fn sample(replica: &Replica) -> Option<PathSample> {
     }
     let leader = status.leader.filter(|_| sequencer.is_led());
     let leader = leader.map(|it| (it.id, replica.paths().0.links.borrow().route(it.id)));
-    Some(PathSample { leader, is_leader_running: sequencer.has_heard_leader_within(REPORT_LIFETIME), supply })
+    Some(ConnectivitySample { leader, is_leader_running: sequencer.has_heard_leader_within(REPORT_LIFETIME), supply })
 }
 
 /// The keys and addresses of the other members, except those that do not respond.

@@ -6,11 +6,11 @@ use anyhow::Context;
 use storage::{KvOptions, RocksVolume};
 
 /// The directory of the Raft log.
-pub(crate) const LOG: &str = "log";
+pub(crate) const LOG_DIRECTORY: &str = "log";
 /// The directory of the ledger's tables.
-pub(crate) const LEDGER: &str = "ledger";
+pub(crate) const LEDGER_DIRECTORY: &str = "ledger";
 /// The file that records detected corruption and the progress of scrubbing.
-pub(crate) const INTEGRITY: &str = "log/INTEGRITY";
+pub(crate) const INTEGRITY_FILE: &str = "log/INTEGRITY";
 
 /// Returns the identity stored in a data directory, which prevents another node id or ledger from opening it.
 pub(crate) fn data_identity(cluster: &str, node: u64) -> Vec<u8> {
@@ -19,7 +19,7 @@ pub(crate) fn data_identity(cluster: &str, node: u64) -> Vec<u8> {
 
 /// The cluster name and the node id that a data directory belongs to.
 pub(crate) fn data_owner(data_dir: &Path) -> anyhow::Result<(String, u64)> {
-    let owner = storage::stored_identity(&data_dir.join(LOG))?.and_then(|identity| {
+    let owner = storage::stored_identity(&data_dir.join(LOG_DIRECTORY))?.and_then(|identity| {
         let (cluster, node) = str::from_utf8(&identity).ok()?.rsplit_once(" node ")?;
         Some((cluster.to_owned(), node.parse().ok()?))
     });
@@ -29,8 +29,8 @@ pub(crate) fn data_owner(data_dir: &Path) -> anyhow::Result<(String, u64)> {
 /// Returns the location and identity of a node's tables.
 pub(crate) fn volume(data_dir: &Path, cluster: &str, node: u64) -> RocksVolume {
     RocksVolume {
-        path: data_dir.join(LEDGER),
-        record: data_dir.join(INTEGRITY),
+        path: data_dir.join(LEDGER_DIRECTORY),
+        record: data_dir.join(INTEGRITY_FILE),
         identity: data_identity(cluster, node),
         options: KvOptions::default(),
     }

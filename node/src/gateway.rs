@@ -43,13 +43,13 @@ use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::transaction_metrics::TransactionMetrics;
 use bundler::InFlight;
-use linger::Pace;
+use linger::BundleLinger;
 use window::Window;
 
 pub use delivery::Deliveries;
-pub use forward::{ConfigureFault, ForwardAnswer, ForwardRequest};
+pub use forward::{ConfigureFault, ForwardRequest, ForwardResponse};
 pub(crate) use forward::{attest, configure, hold_settings, misstates_members, order_update, serve as serve_forward};
-pub use waiting::Waiting;
+pub use waiting::BundleWaiters;
 
 /// A queue through the gateway. The lanes do not block each other, so a few submissions in the light lane do not wait behind many
 /// in the bulk lane.
@@ -77,7 +77,7 @@ const AWAITED_ATTESTATIONS_MAX: usize = 1_024;
 const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delays submissions, so that a benchmark measures the latencies of a model. Never set in production.
-pub trait Delays: fmt::Debug + Send + Sync {
+pub trait SubmissionDelays: fmt::Debug + Send + Sync {
     /// Returns the time at which to admit transactions that arrive now.
     fn due(&self, members: &[Bytes]) -> Instant;
 }
@@ -107,7 +107,7 @@ pub struct GatewayOptions {
     /// The rate that one client may submit at; `None` for no limit.
     pub client_rate: Option<ClientRate>,
     /// Delays submissions, for benchmarks.
-    pub delays: Option<Arc<dyn Delays>>,
+    pub delays: Option<Arc<dyn SubmissionDelays>>,
 }
 
 impl Default for GatewayOptions {
@@ -230,14 +230,14 @@ pub struct Gateway(OpaqueArc<GatewayInner>);
 struct GatewayInner {
     options: GatewayOptions,
     dependencies: GatewayDependencies,
-    waiting: Arc<Waiting>,
+    waiting: Arc<BundleWaiters>,
     light: mpsc::UnboundedSender<PendingSubmission>,
     bulk: mpsc::UnboundedSender<PendingSubmission>,
     queued_transactions: AtomicUsize,
     queued_bytes: AtomicUsize,
     counters: GatewayCounters,
     in_flight: [Arc<InFlight>; 2],
-    pace: Pace,
+    pace: BundleLinger,
     window: watch::Sender<Window>,
     /// Limits the tasks that wait for an attestation only to record it in a trace.
     awaited_attestations: Arc<Semaphore>,
@@ -279,7 +279,7 @@ fn send_at(due: Instant, pending: PendingSubmission, lane: mpsc::UnboundedSender
 impl Gateway {
     /// Starts the gateway's tasks in the caller's task group. The state machine notifies `waiting` of applied bundles.
     #[must_use]
-    pub fn start(options: GatewayOptions, dependencies: GatewayDependencies, waiting: Arc<Waiting>) -> Self {
+    pub fn start(options: GatewayOptions, dependencies: GatewayDependencies, waiting: Arc<BundleWaiters>) -> Self {
         // unbounded, because the counters below limit both channels by number and by bytes
         let (light, light_arrivals) = mpsc::unbounded_channel();
         let (bulk, bulk_arrivals) = mpsc::unbounded_channel();
@@ -295,7 +295,7 @@ impl Gateway {
             queued_bytes: AtomicUsize::new(0),
             counters: GatewayCounters::default(),
             in_flight,
-            pace: Pace::default(),
+            pace: BundleLinger::default(),
             window: watch::Sender::default(),
             awaited_attestations: Arc::new(Semaphore::new(AWAITED_ATTESTATIONS_MAX)),
         }));
@@ -317,7 +317,7 @@ impl Gateway {
             // the count falls gradually, because one sample may catch the validators between two bundles
             busy = (capacity.at_once - capacity.idle).max(busy.saturating_sub(1));
             window.send_replace(Window::for_delay(delay, options).with_busy_validators(busy, options));
-            if delay.abs_diff(paced) > crate::round_trips::NEARBY {
+            if delay.abs_diff(paced) > crate::round_trips::SAME_REGION_RTT_MAX {
                 paced = delay;
                 pace.reset();
             }

@@ -16,7 +16,7 @@ use proto::wire::ledger_server::{Ledger, LedgerServer};
 use proto::wire::proofs_server::{Proofs, ProofsServer};
 use seams::Service;
 use service::access::{peer_of, permit_admin};
-use service::connections::{Connections, SUBSCRIPTIONS_PER_CONNECTION_MAX, TrackCalls};
+use service::connections::{LimitedListener, SUBSCRIPTIONS_PER_CONNECTION_MAX, TrackCalls};
 use service::metrics::CountCalls;
 use tonic::codegen::http;
 use tonic::service::interceptor::InterceptedService;
@@ -33,7 +33,7 @@ use crate::message_limits::REQUEST_BYTES_MAX;
 use crate::network::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, InternalServer, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES,
 };
-use addressee::OwnLedgerOnly;
+use addressee::LedgerIdentityInterceptor;
 
 pub(crate) use addressee::misaddressed_calls;
 
@@ -77,7 +77,7 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
     let intake = api.intake().clone();
     let metered = MapRequestLayer::new(move |request: http::Request<_>| request.map(|body| intake.framed(body)));
     let admin = AdminServer::with_interceptor(admin::AdminService::new(api.clone()), operators_only);
-    let own_ledger = OwnLedgerOnly(api.clone());
+    let own_ledger = LedgerIdentityInterceptor(api.clone());
     let mut routes = RoutesBuilder::default();
     routes
         .add_service(InterceptedService::new(metered.named_layer(ledger), own_ledger.clone()))
@@ -123,7 +123,7 @@ pub fn validator_routes(service: Arc<dyn Service>) -> Routes {
 /// # Errors
 /// If the server cannot be set up.
 pub async fn serve(
-    connections: Connections,
+    connections: LimitedListener,
     routes: Routes,
     stop: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {

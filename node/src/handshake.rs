@@ -13,7 +13,7 @@ use ledger::{ClusterId, Party};
 use seams::{Address, Method, Transport};
 
 /// How long to wait for a node's handshake response.
-pub(crate) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How far a node has progressed in starting up.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -37,7 +37,7 @@ pub enum StartupStage {
 
 /// A node's response to [`request_handshake`].
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Greeting {
+pub struct Handshake {
     /// The node id.
     pub node: u64,
     /// The ledger's id.
@@ -52,8 +52,8 @@ pub struct Greeting {
 ///
 /// # Errors
 /// Returns an error message if no valid handshake is received.
-pub async fn greet(transport: &dyn Transport, address: &Address) -> Result<Greeting, String> {
-    let answer = transport.call(address, Method::Status, Bytes::new(), GREETING_TIMEOUT).await;
+pub async fn greet(transport: &dyn Transport, address: &Address) -> Result<Handshake, String> {
+    let answer = transport.call(address, Method::Status, Bytes::new(), HANDSHAKE_TIMEOUT).await;
     let answer = answer.map_err(|fault| fault.to_string())?;
-    Greeting::try_from_slice(&answer).map_err(|fault| format!("its greeting cannot be read: {fault}"))
+    Handshake::try_from_slice(&answer).map_err(|fault| format!("its greeting cannot be read: {fault}"))
 }

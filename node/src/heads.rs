@@ -78,7 +78,7 @@ struct ReplicaProgress {
 }
 
 /// The result of one round of head comparison.
-struct Comparison {
+struct RoundResult {
     voters: BTreeMap<u64, Address>,
     /// The nodes whose responses agreed with this replica.
     agreeing: Vec<u64>,
@@ -120,7 +120,7 @@ impl ReplicaProgress {
 
 /// Exchanges heads with the other nodes and keeps the signed ones.
 #[derive(Debug)]
-pub struct Heads {
+pub struct HeadExchange {
     key: SigningKey,
     sequencer: Sequencer,
     state: Arc<LedgerState>,
@@ -139,7 +139,7 @@ pub struct Heads {
     diverged: watch::Sender<Option<String>>,
 }
 
-impl Heads {
+impl HeadExchange {
     /// Starts the rounds in the caller's task group.
     #[must_use]
     pub fn start(
@@ -286,7 +286,7 @@ impl Heads {
         (head, ReplicaProgress { index, batch: head.batch, policies: self.state.policy_checkpoint() })
     }
 
-    async fn round(&self, head: Head, progress: ReplicaProgress) -> Comparison {
+    async fn round(&self, head: Head, progress: ReplicaProgress) -> RoundResult {
         let status = self.sequencer.status();
         let own = HeadStatement { node: status.id, head, signature: head.sign(&self.key) };
         let request = own.encode(self.peers.incarnation().map(|_| progress));
@@ -311,7 +311,7 @@ impl Heads {
             signed.signatures.extend(compare(node, answer));
         }
         self.keep(signed);
-        Comparison { voters: status.members.voters.clone(), agreeing, differences }
+        RoundResult { voters: status.members.voters.clone(), agreeing, differences }
     }
 
     /// Whether a statement is signed with the key that is registered for `node`.
@@ -330,7 +330,7 @@ impl Heads {
         })
     }
 
-    fn record_differences(&self, Comparison { voters, agreeing, differences }: &Comparison) {
+    fn record_differences(&self, RoundResult { voters, agreeing, differences }: &RoundResult) {
         let own = self.sequencer.id();
         let nodes: Vec<u64> = differences.keys().copied().collect();
         let are_majority =

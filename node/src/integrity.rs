@@ -38,7 +38,7 @@ pub(crate) use self::scheduler::schedule_repairs;
 pub use self::scrubber::ScrubOptions;
 pub(crate) use self::scrubber::Scrubber;
 pub(crate) use self::startup_files::StartupFiles;
-pub(crate) use self::survey::{MARK as SURVEY, SurveyRequest, answer_survey};
+pub(crate) use self::survey::{SURVEY_PREFIX as SURVEY, SurveyRequest, answer_survey};
 
 /// Shortest time between two log lines about what a repair is waiting for.
 const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
@@ -154,7 +154,7 @@ impl Integrity {
         let Some(finding) = self.state().record.tables.clone() else { return Ok(()) };
         let subject = format!("the ledger of node {}", self.0.node);
         let detail = format!("{finding}. Use another node until this one is repaired");
-        Err(StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), subject, detail))
+        Err(StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), subject, detail))
     }
 
     /// Records a fault if it is corruption. A new finding is durable when this returns, so it can block.

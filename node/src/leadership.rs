@@ -23,13 +23,13 @@ use tokio::time::timeout;
 
 pub(crate) use self::demotion::Demotion;
 pub(crate) use self::history::TransferHistory;
-pub(crate) use self::successor::{OFFER, answer_offer};
-pub(crate) use self::trial::{PROGRESS, ProgressRequest, TRIAL_DATA, answer_progress};
+pub(crate) use self::successor::{OFFER_PREFIX, answer_offer};
+pub(crate) use self::trial::{PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, answer_progress};
 use crate::replica::Replica;
 
 /// The longest time that a stopping leader spends on its handover.
 pub(crate) const SHUTDOWN_HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
-const NO_SUCCESSOR: &str = "no other voter is reachable, up to date and free of corruption. Check `seriatim admin status`, or \
+const NO_SUCCESSOR_MESSAGE: &str = "no other voter is reachable, up to date and free of corruption. Check `seriatim admin status`, or \
      choose a node with `seriatim admin transfer-leader`";
 
 /// Why a leader hands over.
@@ -73,7 +73,7 @@ pub(crate) async fn hand_over(replica: &Replica, reason: HandoverReason) -> Resu
         return Err(MemberFault::Refused("this node is the only voter".to_owned()));
     }
     let chosen = successor::choose(replica, reason).await;
-    let node = chosen.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR.to_owned()))?;
+    let node = chosen.ok_or_else(|| MemberFault::Refused(NO_SUCCESSOR_MESSAGE.to_owned()))?;
     tracing::info!(node, "transferring leadership {}", reason.description());
     // a membership change that cannot be committed keeps the transfer from beginning
     let time_limit = transfer_timeout(replica);

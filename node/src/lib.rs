@@ -34,4 +34,4 @@ mod data_dir;
 pub mod roles;
 pub mod backup;
 
-pub use state_transfer::GOVERNED_QUESTION;
+pub use state_transfer::GOVERNED_QUERY;

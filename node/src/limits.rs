@@ -121,7 +121,7 @@ pub fn of_requests() -> Vec<Limit> {
         },
         Limit {
             name: "opening_ms_max",
-            value: Time(connections::OPENING_TIMEOUT),
+            value: Time(connections::PREFACE_TIMEOUT),
             meaning: "Idle time on a new connection",
         },
         Limit { name: "idle_ms_max", value: Time(http::IDLE_TIMEOUT), meaning: "Idle time between HTTP requests" },
@@ -130,7 +130,7 @@ pub fn of_requests() -> Vec<Limit> {
             value: Time(api::READ_TIMEOUT),
             meaning: "Time that a read waits for its consistency level",
         },
-        Limit { name: "holdings_page_max", value: Count(api::reads::PAGE_MAX), meaning: "Holdings per page" },
+        Limit { name: "holdings_page_max", value: Count(api::reads::HOLDINGS_PAGE_MAX), meaning: "Holdings per page" },
         Limit { name: "proposals_page_max", value: Count(state::PROPOSALS_MAX), meaning: "Proposals per page" },
     ]
 }

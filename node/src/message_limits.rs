@@ -24,7 +24,7 @@ pub const REQUEST_BYTES_MAX: usize = 9 * 1024 * 1024;
 /// Memory for all incomplete messages together, in bytes.
 pub(crate) const INCOMPLETE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The bytes of each message that are exempt from the memory limit, enough for a few settlements.
-const FREE_BYTES: usize = 16 * 1024;
+const EXEMPT_BYTES: usize = 16 * 1024;
 const _: () = assert!(
     REQUEST_BYTES_MAX > 2 * ledger::Limits::V1.bundle_bytes_max,
     "the largest group fits a request in hexadecimal"
@@ -39,19 +39,19 @@ const PREFIX_BYTES: usize = 5;
 
 /// Tracks the memory held by the incomplete messages of a process. Clones share the counter.
 #[derive(Debug, Clone, Default)]
-pub struct Intake {
+pub struct MessageLimits {
     held: Arc<AtomicUsize>,
 }
 
-impl Intake {
+impl MessageLimits {
     /// Meters a body that is a single message.
-    pub fn whole<B>(&self, body: B) -> Metered<B> {
+    pub fn whole<B>(&self, body: B) -> MeteredBody<B> {
         self.meter(body, None)
     }
 
     /// Meters a body that is a stream of messages in gRPC framing.
-    pub fn framed<B>(&self, body: B) -> Metered<B> {
-        self.meter(body, Some(Framing::default()))
+    pub fn framed<B>(&self, body: B) -> MeteredBody<B> {
+        self.meter(body, Some(FramingState::default()))
     }
 
     /// Returns the total size of incomplete messages, excluding the exempt bytes of each.
@@ -65,20 +65,20 @@ impl Intake {
         assert!(held >= bytes, "a message releases only the bytes that it was charged");
     }
 
-    fn meter<B>(&self, body: B, framing: Option<Framing>) -> Metered<B> {
-        Metered { body, framing, incomplete: 0, charged: 0, deadline: None, intake: self.clone() }
+    fn meter<B>(&self, body: B, framing: Option<FramingState>) -> MeteredBody<B> {
+        MeteredBody { body, framing, incomplete: 0, charged: 0, deadline: None, intake: self.clone() }
     }
 }
 
 /// The position in a stream of framed messages.
 #[derive(Debug, Default)]
-struct Framing {
+struct FramingState {
     prefix: Vec<u8>,
     /// Bytes missing from the current message.
     missing: usize,
 }
 
-impl Framing {
+impl FramingState {
     /// Reads further bytes. Returns how many bytes of the last message have arrived, or 0 if that message is complete.
     fn read(&mut self, mut incomplete: usize, mut bytes: &[u8]) -> usize {
         while !bytes.is_empty() {
@@ -107,18 +107,18 @@ impl Framing {
 
 /// An HTTP body that enforces the memory limit and the timeout for incomplete messages.
 #[derive(Debug)]
-pub struct Metered<B> {
+pub struct MeteredBody<B> {
     body: B,
-    framing: Option<Framing>,
+    framing: Option<FramingState>,
     /// The bytes received so far for the current message.
     incomplete: usize,
     /// The part of `incomplete_bytes` that counts towards the shared memory limit.
     charged: usize,
     deadline: Option<Pin<Box<Sleep>>>,
-    intake: Intake,
+    intake: MessageLimits,
 }
 
-impl<B> Metered<B> {
+impl<B> MeteredBody<B> {
     /// Charges received bytes to the shared memory limit, and fails if the limit is exceeded.
     fn count(&mut self, bytes: &[u8]) -> Result<(), Status> {
         self.incomplete = match &mut self.framing {
@@ -128,7 +128,7 @@ impl<B> Metered<B> {
         if self.incomplete == 0 {
             self.deadline = None;
         }
-        let charge = self.incomplete.saturating_sub(FREE_BYTES);
+        let charge = self.incomplete.saturating_sub(EXEMPT_BYTES);
         if charge <= self.charged {
             self.intake.release(self.charged - charge);
             self.charged = charge;
@@ -145,13 +145,13 @@ impl<B> Metered<B> {
     }
 }
 
-impl<B> Drop for Metered<B> {
+impl<B> Drop for MeteredBody<B> {
     fn drop(&mut self) {
         self.intake.release(self.charged);
     }
 }
 
-impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for Metered<B> {
+impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for MeteredBody<B> {
     type Data = Bytes;
     type Error = Status;
 
@@ -232,7 +232,7 @@ mod tests {
     async fn complete_messages_hold_no_memory_however_they_are_split() {
         let stream = [message(0), message(100_000), message(3)].concat();
         for piece in [1, 7, 4_096, 1 << 20] {
-            let intake = Intake::default();
+            let intake = MessageLimits::default();
             let mut metered = intake.framed(body(&stream, piece, false));
             let mut peak = 0;
             while let Some(frame) = metered.frame().await {
@@ -240,24 +240,24 @@ mod tests {
                 peak = peak.max(intake.held.load(Ordering::Acquire));
             }
             assert_eq!(intake.held.load(Ordering::Acquire), 0);
-            assert!(peak < 100_000 - FREE_BYTES + PREFIX_BYTES, "{peak}");
+            assert!(peak < 100_000 - EXEMPT_BYTES + PREFIX_BYTES, "{peak}");
             assert_eq!(peak > 0, piece < 1 << 20);
         }
     }
 
     #[tokio::test]
     async fn a_dropped_body_releases_its_memory() {
-        let intake = Intake::default();
+        let intake = MessageLimits::default();
         let mut metered = intake.whole(body(&[1; 50_000], 50_000, true));
         metered.frame().await.unwrap().unwrap();
-        assert_eq!(intake.held.load(Ordering::Acquire), 50_000 - FREE_BYTES);
+        assert_eq!(intake.held.load(Ordering::Acquire), 50_000 - EXEMPT_BYTES);
         drop(metered);
         assert_eq!(intake.held.load(Ordering::Acquire), 0);
     }
 
     #[tokio::test]
     async fn only_large_messages_are_refused_at_the_memory_limit() {
-        let intake = Intake { held: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
+        let intake = MessageLimits { held: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
         let refused = intake.framed(body(&message(30_000), 8_000, false)).collect().await.unwrap_err();
         assert_eq!(Problem::from(refused).kind, ProblemKind::Overloaded);
         intake.framed(body(&message(10_000), 1_000, false)).collect().await.unwrap();
@@ -266,9 +266,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_message_times_out_but_an_idle_stream_does_not() {
         let half = message(10);
-        let cut = Intake::default().framed(body(&half[..9], 3, true)).collect().await.unwrap_err();
+        let cut = MessageLimits::default().framed(body(&half[..9], 3, true)).collect().await.unwrap_err();
         assert_eq!(Problem::from(cut).kind, ProblemKind::BadRequest);
-        let mut quiet = Intake::default().framed(body(&half, 3, true));
+        let mut quiet = MessageLimits::default().framed(body(&half, 3, true));
         let ended = tokio::time::timeout(MESSAGE_TIMEOUT * 10, async { while quiet.frame().await.is_some() {} }).await;
         assert!(ended.is_err());
     }

@@ -6,9 +6,9 @@ use ledger::identifier::append_canonical_bytes;
 
 /// The prefix of the requests and responses of one kind. Its last byte is the version.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mark(pub(crate) &'static [u8]);
+pub(crate) struct MessagePrefix(pub(crate) &'static [u8]);
 
-impl Mark {
+impl MessagePrefix {
     pub(crate) fn begins(self, message: &[u8]) -> bool {
         message.starts_with(self.0)
     }

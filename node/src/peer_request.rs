@@ -8,13 +8,13 @@ use bytes::Bytes;
 use seams::Method;
 use sequencer::NodeId;
 
-use crate::connectivity::{self, PathRequest};
+use crate::connectivity::{self, ConnectivityRequest};
 use crate::integrity::{SURVEY, SurveyRequest};
-use crate::leadership::{OFFER, PROGRESS, ProgressRequest, TRIAL_DATA};
+use crate::leadership::{OFFER_PREFIX, PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
 use crate::network::TrafficClass;
 use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
-use crate::restore_guard::LINEAGE;
-use crate::state_transfer::{GOVERNED_QUESTION, STATE_TRANSFER, VouchRequest};
+use crate::restore_guard::LINEAGE_PREFIX;
+use crate::state_transfer::{GOVERNED_QUERY, STATE_TRANSFER, StateRequest};
 
 /// A decoded request. A content of `None` means that the kind is known but its content is not understood.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) enum PeerRequest {
     Validate,
     AnnounceValidator,
     /// Asks which node listens at an address.
-    Greeting,
+    Handshake,
     /// Asks whether the ledger has governors.
     Governed,
     /// Asks which restores the ledger descends from.
@@ -34,8 +34,8 @@ pub(crate) enum PeerRequest {
     /// Checks that a member responds.
     Probe,
     /// Asks which members this node can reach, or asks it to relay a call.
-    Paths(Option<PathRequest>),
-    StateTransfer(Option<VouchRequest>),
+    Connectivity(Option<ConnectivityRequest>),
+    StateTransfer(Option<StateRequest>),
     RepairSurvey(SurveyRequest),
     /// Asks whether this node can take over. It holds the leader's list of preferred leaders.
     LeadershipOffer(Option<Vec<NodeId>>),
@@ -61,24 +61,24 @@ impl PeerRequest {
             Method::Validate => Self::Validate,
             Method::AnnounceValidator => Self::AnnounceValidator,
             Method::Status if Peers::is_sealed(message) => Self::decode_marked(&unsealed(message.clone())),
-            Method::Status if message == GOVERNED_QUESTION => Self::Governed,
-            Method::Status if LINEAGE.begins(message) => Self::Lineage,
-            Method::Status => Self::Greeting,
+            Method::Status if message == GOVERNED_QUERY => Self::Governed,
+            Method::Status if LINEAGE_PREFIX.begins(message) => Self::Lineage,
+            Method::Status => Self::Handshake,
         }
     }
 
     fn decode_marked(body: &[u8]) -> Self {
-        if connectivity::MARK.begins(body) {
-            Self::Paths(connectivity::MARK.decode(body))
+        if connectivity::CONNECTIVITY_PREFIX.begins(body) {
+            Self::Connectivity(connectivity::CONNECTIVITY_PREFIX.decode(body))
         } else if STATE_TRANSFER.begins(body) {
             Self::StateTransfer(STATE_TRANSFER.decode(body))
         } else if SURVEY.begins(body) {
             Self::RepairSurvey(SURVEY.decode(body).unwrap_or(SurveyRequest::Report))
-        } else if OFFER.begins(body) {
-            Self::LeadershipOffer(OFFER.decode(body))
-        } else if PROGRESS.begins(body) {
-            Self::Progress(PROGRESS.decode(body))
-        } else if TRIAL_DATA.begins(body) {
+        } else if OFFER_PREFIX.begins(body) {
+            Self::LeadershipOffer(OFFER_PREFIX.decode(body))
+        } else if PROGRESS_PREFIX.begins(body) {
+            Self::Progress(PROGRESS_PREFIX.decode(body))
+        } else if TRIAL_DATA_PREFIX.begins(body) {
             Self::TrialData
         } else if REMOVAL_INQUIRY.begins(body) {
             Self::RemovalInquiry(REMOVAL_INQUIRY.decode(body))
@@ -90,19 +90,24 @@ impl PeerRequest {
     /// Whether the sender must be admitted as a member. Validators are exempt because they have no node id. The other
     /// exempt requests come from nodes that do not know their cluster yet.
     pub(crate) const fn needs_envelope(&self) -> bool {
-        !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Greeting | Self::Governed | Self::Lineage)
+        !matches!(self, Self::Validate | Self::AnnounceValidator | Self::Handshake | Self::Governed | Self::Lineage)
     }
 
     /// Whether the request may hold log entries or a bundle.
     pub(crate) const fn carries_entries(&self) -> bool {
-        matches!(self, Self::Sequencer(Method::RaftAppend) | Self::Forward | Self::Paths(Some(PathRequest::Relay(_))))
+        matches!(
+            self,
+            Self::Sequencer(Method::RaftAppend)
+                | Self::Forward
+                | Self::Connectivity(Some(ConnectivityRequest::Relay(_)))
+        )
     }
 
     /// The connection that carries this request as a single call.
     pub(crate) const fn traffic_class(&self) -> TrafficClass {
         if matches!(
             self,
-            Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(VouchRequest::Chunk { .. }))
+            Self::Sequencer(Method::RaftSnapshotChunk) | Self::StateTransfer(Some(StateRequest::Chunk { .. }))
         ) {
             TrafficClass::Bulk
         } else if matches!(self, Self::TrialData) {
@@ -131,7 +136,7 @@ mod tests {
             let request = PeerRequest::decode_marked(body);
             assert_eq!(format!("{request:?}"), expected);
             assert_eq!((request.needs_envelope(), request.traffic_class()), (true, TrafficClass::Control));
-            assert!(matches!(PeerRequest::decode(Method::Status, &Bytes::from_static(body)), PeerRequest::Greeting));
+            assert!(matches!(PeerRequest::decode(Method::Status, &Bytes::from_static(body)), PeerRequest::Handshake));
         }
     }
 

@@ -34,7 +34,7 @@ use ledger::Party;
 use ledger::check::LedgerIdentity;
 use seams::{Address, Entropy, TaskGroup, Transport};
 use sequencer::{LogExtent, NodeId, Sequencer, StartFault, Status};
-use state::{DiskLineage, Incarnation, Start};
+use state::{DiskLineage, Incarnation, NodeStart};
 use storage::LogEngine;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -49,12 +49,12 @@ pub(crate) use self::candidate::CandidateHistory;
 pub(crate) use self::envelope::is_from_other_node;
 pub use self::envelope::{senders, unsealed};
 pub use self::refusal::Exclusion;
-pub(crate) use self::removal::MARK as REMOVAL_INQUIRY;
+pub(crate) use self::removal::REMOVAL_INQUIRY_PREFIX as REMOVAL_INQUIRY;
 pub use self::undo::undo_removal;
 
 /// How long a warning is shown for a peer's unconfirmed claim that this node is excluded. It exceeds the interval
 /// between probes.
-const CLAIM_SHOWN_FOR: Duration = Duration::from_secs(40);
+const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(40);
 
 /// The configured addresses of a node and its peers.
 #[derive(Debug, Clone)]
@@ -129,7 +129,7 @@ struct PeerState {
     /// entries.
     seen: Option<(DiskLineage, u64)>,
     /// Identifies the peer's latest process that has exchanged votes or entries with this process.
-    took_part: Option<Start>,
+    took_part: Option<NodeStart>,
     /// The peer's last unconfirmed claim that this node is excluded, and the time of that claim.
     claim: Option<(Exclusion, Instant)>,
     /// The address at which the peer's accepted process has responded.
@@ -138,7 +138,7 @@ struct PeerState {
     advertised: Option<Address>,
     /// Identifies a process that requests its advertised address in the membership, even if the old address still
     /// works.
-    requests_move: Option<Start>,
+    requests_move: Option<NodeStart>,
     /// The address in the membership, and the one at which the node was found instead.
     moved: Option<(Address, Address)>,
     /// The nonce of an unreachable process whose messages are accepted because no other process responds with this node
@@ -265,7 +265,7 @@ impl Peers {
         let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded?.1)));
         let refused = refused.map(|(node, exclusion)| format!("a peer was refused: {}", exclusion.advice(node)));
         let claims = state.peers.iter().filter_map(|(node, peer)| {
-            let (claim, _) = peer.claim.filter(|(_, at)| at.elapsed() < CLAIM_SHOWN_FOR)?;
+            let (claim, _) = peer.claim.filter(|(_, at)| at.elapsed() < CLAIM_WARNING_DURATION)?;
             Some(claim.unconfirmed(*node, self.id()))
         });
         refused.chain(claims).chain(self.address_warning()).collect()

@@ -23,16 +23,16 @@ use tokio::time::Instant;
 use validator::{ValidatorPool, ValidatorService};
 
 use crate::clocks::{ClockLeap, Clocks};
-use crate::connectivity::Paths;
+use crate::connectivity::Connectivity;
 use crate::gateway::{self, Gateway, GatewayDependencies};
-use crate::heads::{HeadDifference, Heads};
+use crate::heads::{HeadDifference, HeadExchange};
 use crate::integrity::Integrity;
 use crate::leadership::{Demotion, TransferHistory};
 use crate::network::LinkActivity;
 use crate::peers::Peers;
 use crate::restore_guard::RestoreObstacle;
 use crate::round_trips::RoundTrips;
-use crate::state_transfer::{Fetcher, Vouching};
+use crate::state_transfer::{Fetcher, StateTransfer};
 
 pub use self::reads::{Freshness, FreshnessFault};
 pub use self::start::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
@@ -58,10 +58,10 @@ struct ReplicaInner {
     log: Arc<dyn LogEngine>,
     integrity: Integrity,
     peers: Peers,
-    paths: Paths,
+    paths: Connectivity,
     gateway: Gateway,
-    heads: Arc<Heads>,
-    vouching: Arc<Vouching>,
+    heads: Arc<HeadExchange>,
+    vouching: Arc<StateTransfer>,
     attestations: watch::Receiver<u64>,
     service: ValidatorService,
     compute: Arc<dyn Compute>,
@@ -100,7 +100,7 @@ impl Replica {
 
     /// Returns this node's connectivity to the leader and the validators.
     #[must_use]
-    pub fn paths(&self) -> &Paths {
+    pub fn paths(&self) -> &Connectivity {
         &self.0.paths
     }
 

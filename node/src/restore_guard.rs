@@ -18,13 +18,13 @@ use sequencer::NodeId;
 use state::Incarnation;
 use tokio::time::{Instant, sleep};
 
-use crate::handshake::{GREETING_TIMEOUT, Greeting, StartupStage};
-use crate::message_prefix::Mark;
+use crate::handshake::{HANDSHAKE_TIMEOUT, Handshake, StartupStage};
+use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
 
 /// The entire lineage request, and the prefix of its response. The request has no envelope, because another cluster
 /// would refuse it.
-pub(crate) const LINEAGE: Mark = Mark(b"\xfflineage?\x01");
+pub(crate) const LINEAGE_PREFIX: MessagePrefix = MessagePrefix(b"\xfflineage?\x01");
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// How long the first check waits for members that are opening their disks.
 const OPENING_WAIT: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ impl Lineage {
 
 /// Builds the response to a request for this node's lineage.
 pub(crate) fn answer(peers: &Peers) -> Bytes {
-    LINEAGE.encode(&Lineage::of(peers))
+    LINEAGE_PREFIX.encode(&Lineage::of(peers))
 }
 
 /// Why a restored node accepts no writes.
@@ -137,14 +137,15 @@ impl RestoreGuard {
     async fn check(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
         let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
         while Lineage::of(&peers).is_sole_restored_voter() {
-            let ask = |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE.0), GREETING_TIMEOUT);
+            let ask = |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE_PREFIX.0), HANDSHAKE_TIMEOUT);
             let answers = join_all(others.iter().map(ask)).await;
             let (own, mut is_opening) = (Lineage::of(&peers), false);
             for (at, answer) in others.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer.ok()?))) {
                 // a node whose replica is not running yet responds with its handshake
-                if Greeting::try_from_slice(&answer).is_ok_and(|greeting| greeting.stage == StartupStage::Opening) {
+                if Handshake::try_from_slice(&answer).is_ok_and(|greeting| greeting.stage == StartupStage::Opening) {
                     is_opening = true;
-                } else if let Some(other) = LINEAGE.decode::<Lineage>(&answer).filter(|other| own.competes_with(other))
+                } else if let Some(other) =
+                    LINEAGE_PREFIX.decode::<Lineage>(&answer).filter(|other| own.competes_with(other))
                 {
                     conflicts.insert(at.clone(), other.node.0);
                 } else {

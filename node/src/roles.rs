@@ -37,7 +37,7 @@ pub struct Ready {
 }
 
 /// Placeholder for this machine's name in an advertised address.
-const HOSTNAME: &str = "{hostname}";
+const HOSTNAME_PLACEHOLDER: &str = "{hostname}";
 /// The kernel's file with the host name; in a container, the container's.
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 
@@ -48,9 +48,9 @@ const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 fn advertised(configured: Option<&str>, bound: std::net::SocketAddr) -> anyhow::Result<Address> {
     let address = match configured {
         None => bound.to_string(),
-        Some(configured) if configured.contains(HOSTNAME) => {
+        Some(configured) if configured.contains(HOSTNAME_PLACEHOLDER) => {
             let name = std::fs::read_to_string(HOSTNAME_FILE).with_context(|| format!("reading {HOSTNAME_FILE}"))?;
-            configured.replace(HOSTNAME, name.trim())
+            configured.replace(HOSTNAME_PLACEHOLDER, name.trim())
         }
         Some(configured) => configured.to_owned(),
     };

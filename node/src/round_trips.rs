@@ -11,9 +11,9 @@ use sequencer::{Members, NodeId, Status};
 /// The largest value of `--max-rtt-ms`.
 pub(crate) const RTT_MS_MAX: u64 = 500;
 /// The number of probe results that are retained per member.
-const SAMPLES: usize = 10;
+const SAMPLES_PER_MEMBER: usize = 10;
 /// A member that is at most this far away counts as being in the same region.
-pub(crate) const NEARBY: Duration = Duration::from_millis(10);
+pub(crate) const SAME_REGION_RTT_MAX: Duration = Duration::from_millis(10);
 
 /// The latest probe results of each member, oldest first. `None` is a probe without a response.
 type ProbeResults = BTreeMap<NodeId, VecDeque<Option<Duration>>>;
@@ -32,7 +32,7 @@ impl RoundTrips {
     pub(crate) fn record(&self, node: NodeId, round_trip: Option<Duration>) {
         let mut results = self.results();
         let samples = results.entry(node).or_default();
-        if samples.len() == SAMPLES {
+        if samples.len() == SAMPLES_PER_MEMBER {
             samples.pop_front();
         }
         samples.push_back(round_trip);
@@ -59,11 +59,11 @@ impl RoundTrips {
     /// A warning if a member has been consistently further away than the timers allow.
     pub(crate) fn warning(&self, tolerated: Duration) -> Option<String> {
         let results = self.results();
-        let measured = results.iter().filter(|(_, samples)| samples.iter().flatten().count() > SAMPLES / 2);
+        let measured = results.iter().filter(|(_, samples)| samples.iter().flatten().count() > SAMPLES_PER_MEMBER / 2);
         let (rtt, node) =
             measured.filter_map(|(node, samples)| Some((*samples.iter().flatten().min()?, *node))).max()?;
         // a probe also includes the time to handle it
-        (rtt > tolerated + NEARBY).then(|| {
+        (rtt > tolerated + SAME_REGION_RTT_MAX).then(|| {
             let setting =
                 u64::try_from(rtt.as_millis().next_multiple_of(50)).ok().filter(|millis| *millis <= RTT_MS_MAX);
             let remedy = setting.map_or_else(
@@ -94,7 +94,7 @@ mod tests {
     fn the_warning_advises_only_a_value_that_the_setting_accepts() {
         for (millis, remedy) in [(480, "--max-rtt-ms 500"), (501, "closer together")] {
             let measured = RoundTrips::default();
-            (0..SAMPLES).for_each(|_| measured.record(2, Some(Duration::from_millis(millis))));
+            (0..SAMPLES_PER_MEMBER).for_each(|_| measured.record(2, Some(Duration::from_millis(millis))));
             assert!(measured.warning(Duration::from_millis(100)).is_some_and(|warning| warning.contains(remedy)));
         }
     }

@@ -23,7 +23,7 @@ use state::{AppliedEntry, EntryResult, LedgerState, StateFault};
 use storage::{Manifest, SnapshotSink, SnapshotSource};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use validator::check::Cores;
+use validator::check::ParallelCompute;
 
 use self::lookahead::Lookahead;
 use crate::peers::AppliedCluster;
@@ -63,12 +63,12 @@ struct BackgroundFlush {
 /// The range from which each flush threshold is drawn at random, as a percentage of the nominal threshold. All replicas
 /// accumulate the same rows, so with a fixed threshold they would flush simultaneously and none would run at full
 /// speed.
-const FLUSH_THRESHOLD: std::ops::Range<usize> = 70..130;
+const FLUSH_THRESHOLD_PERCENT: std::ops::Range<usize> = 70..130;
 /// The amount of unflushed changes at which applying waits for the running flush, as a percentage of the nominal flush
 /// threshold.
 const FILL_PERCENT_MAX: usize = 220;
 const _: () = assert!(
-    FLUSH_THRESHOLD.end < FILL_PERCENT_MAX,
+    FLUSH_THRESHOLD_PERCENT.end < FILL_PERCENT_MAX,
     "a background flush starts before applying has to wait for one"
 );
 /// An entry up to this size, a full bundle of unbatched transactions, is applied by one thread. Preparing, resolving and hashing
@@ -80,7 +80,7 @@ pub const INLINE_BYTES_MAX: usize = 16 * 1024;
 const ADMISSION_DELAY_MAX: Duration = Duration::from_millis(400);
 /// The maximum number of entries whose certificates are verified together. It is small enough for the state to cache
 /// the certificates of several validators.
-const VERIFIED_TOGETHER_MAX: usize = 32;
+const VERIFICATION_BATCH_ENTRIES_MAX: usize = 32;
 /// A replica that gets this many entries at once is catching up. It applies them at a reduced priority, because commits need only
 /// its log.
 const BACKLOG_ENTRIES_MIN: usize = 128;
@@ -88,14 +88,14 @@ const BACKLOG_ENTRIES_MIN: usize = 128;
 /// How long a gateway holds back each bundle while flushes fall behind. The delay grows with the cube of the excess, so that the rate
 /// settles at what the disk can take.
 pub(crate) fn admission_delay(memory_percent: usize) -> Option<Duration> {
-    let excess = memory_percent.min(FILL_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD.end)?;
-    let percent = u32::try_from(100 * excess / (FILL_PERCENT_MAX - FLUSH_THRESHOLD.end)).ok()?;
+    let excess = memory_percent.min(FILL_PERCENT_MAX).checked_sub(FLUSH_THRESHOLD_PERCENT.end)?;
+    let percent = u32::try_from(100 * excess / (FILL_PERCENT_MAX - FLUSH_THRESHOLD_PERCENT.end)).ok()?;
     Some(ADMISSION_DELAY_MAX * percent.pow(3) / 1_000_000)
 }
 
 /// Runs `work` serially for a small entry, and in parallel for a large entry.
 fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(&dyn Parallel) -> T) -> T {
-    if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&Cores(compute)) }
+    if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&ParallelCompute(compute)) }
 }
 
 fn yield_if<T: Send>(yields: bool, work: impl FnOnce() -> T + Send) -> T {
@@ -114,7 +114,7 @@ impl BackgroundFlush {
 
 fn draw_threshold(entropy: &dyn Entropy) -> usize {
     let drawn = usize::try_from(seams::next_u64(entropy) >> 32).expect("32 bits fit");
-    FLUSH_THRESHOLD.start + drawn % FLUSH_THRESHOLD.len()
+    FLUSH_THRESHOLD_PERCENT.start + drawn % FLUSH_THRESHOLD_PERCENT.len()
 }
 
 impl fmt::Debug for LedgerMachine {
@@ -201,7 +201,7 @@ impl LedgerMachine {
     fn apply_all(&self, entries: &[CommittedEntry]) -> Result<Vec<Bytes>, MachineFault> {
         let mut answers = Vec::with_capacity(entries.len());
         let (is_catching_up, ahead) = (entries.len() >= BACKLOG_ENTRIES_MIN, lookahead::ENTRIES_MAX / 2);
-        for group in entries.chunks(VERIFIED_TOGETHER_MAX) {
+        for group in entries.chunks(VERIFICATION_BATCH_ENTRIES_MAX) {
             if group.len() > 1 {
                 self.state.verify_certificates(
                     group.iter().filter_map(|entry| content(entry, self.lookahead.inline_bytes_max)),
@@ -303,7 +303,7 @@ impl LedgerMachine {
                 self.metrics.stages.apply.record(began.elapsed());
                 self.metrics.applied(batch.as_ref().map_or(&[], |batch| batch.records.as_slice()));
             }
-            EntryResult::PassedOver(_) => self.metrics.applied(&[]),
+            EntryResult::NotAdmitted(_) => self.metrics.applied(&[]),
             EntryResult::Configured { .. }
             | EntryResult::Attested(_)
             | EntryResult::RegistryUpdated
@@ -339,9 +339,9 @@ impl LedgerMachine {
             let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
             self.compute.execute(Box::new(move || {
                 // the applying thread or a snapshot may have flushed in the meantime
-                let is_due = state.fill_percent() >= FLUSH_THRESHOLD.start || state.is_sealed();
+                let is_due = state.fill_percent() >= FLUSH_THRESHOLD_PERCENT.start || state.is_sealed();
                 // a flush that starts late already delays admission, so it does not yield
-                let is_late = state.memory_percent() >= FLUSH_THRESHOLD.end;
+                let is_late = state.memory_percent() >= FLUSH_THRESHOLD_PERCENT.end;
                 if is_due && let Err(fault) = yield_if(!is_late, || state.flush_paced()) {
                     *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
                 }
@@ -388,7 +388,7 @@ fn answer(applied: &AppliedEntry) -> Bytes {
         EntryResult::Applied { batch, .. } => batch.is_some(),
         EntryResult::Configured { changed } => *changed,
         EntryResult::Attested(kept) => kept.is_ok(),
-        EntryResult::PassedOver(_) | EntryResult::RegistryUpdated | EntryResult::Nothing => false,
+        EntryResult::NotAdmitted(_) | EntryResult::RegistryUpdated | EntryResult::Nothing => false,
     };
     Bytes::from(vec![u8::from(changed)])
 }

@@ -29,17 +29,17 @@ use tokio::time::Instant;
 
 pub(crate) use self::download::FetchFault;
 pub(crate) use self::fetch::{FetchGoal, FetchProgress, Fetcher, LocatedState};
-pub use self::messages::GOVERNED_QUESTION;
-pub(crate) use self::messages::{MARK as STATE_TRANSFER, VouchRequest};
+pub use self::messages::GOVERNED_QUERY;
+pub(crate) use self::messages::{STATE_TRANSFER_PREFIX as STATE_TRANSFER, StateRequest};
 use crate::integrity::Integrity;
 use crate::peers::Peers;
 use crate::replica::StopReason;
 
 /// The number of members that must co-sign a state, so that one stolen key is not enough.
-pub(crate) const VOUCHERS_MIN: usize = 2;
+pub(crate) const COSIGNERS_MIN: usize = 2;
 
 /// The dependencies of [`StateTransfer`].
-pub(crate) struct VouchingDependencies {
+pub(crate) struct StateTransferDependencies {
     pub(crate) fetcher: Fetcher,
     pub(crate) integrity: Integrity,
     pub(crate) key: SigningKey,
@@ -52,8 +52,8 @@ pub(crate) struct VouchingDependencies {
 }
 
 /// Fetches co-signed states for this node, and serves this node's state to its peers.
-pub(crate) struct Vouching {
-    dependencies: VouchingDependencies,
+pub(crate) struct StateTransfer {
+    dependencies: StateTransferDependencies,
     /// The leader's newest deferred offer of a snapshot or of initial log entries.
     deferred: watch::Sender<Option<StateOffer>>,
     /// The time and result of the last query to the members about whether the ledger has governors. The lock is held
@@ -69,9 +69,9 @@ pub(crate) struct Vouching {
     fatal: watch::Sender<Option<StopReason>>,
 }
 
-impl Vouching {
+impl StateTransfer {
     /// Starts the state transfer tasks in the caller's task group.
-    pub(crate) fn start(dependencies: VouchingDependencies) -> Arc<Self> {
+    pub(crate) fn start(dependencies: StateTransferDependencies) -> Arc<Self> {
         let vouching = Arc::new(Self {
             dependencies,
             deferred: watch::Sender::new(None),

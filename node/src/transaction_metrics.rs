@@ -118,13 +118,13 @@ impl PolicyRefusalCounts {
 /// The lowest rejection code.
 const FIRST_CODE: u16 = 100;
 /// The number of codes that have a counter.
-const CODES: u16 = 128;
+const CODE_COUNT: u16 = 128;
 
 const _: () = {
     let mut index = 0;
     while index < CATALOGUE.len() {
         let code = CATALOGUE[index].code;
-        assert!(FIRST_CODE <= code && code - FIRST_CODE < CODES, "every reason has a counter");
+        assert!(FIRST_CODE <= code && code - FIRST_CODE < CODE_COUNT, "every reason has a counter");
         index += 1;
     }
 };
@@ -137,7 +137,7 @@ pub struct RejectionCounts {
 
 impl Default for RejectionCounts {
     fn default() -> Self {
-        Self { by_code: (0..CODES).map(|_| Counter::default()).collect() }
+        Self { by_code: (0..CODE_COUNT).map(|_| Counter::default()).collect() }
     }
 }
 

@@ -13,8 +13,8 @@ use ledger::{AssetType, Party, Quantity, RecordedOutcome, Rejection, Transaction
 
 use crate::index::{BatchIndex, IndexedTransaction, MentionKind, is_command};
 use crate::pattern::{
-    BalancePattern, Claim, Comparison, Completeness, Flow, GroupPattern, MemberOutcome, MemberPattern, OrderPattern,
-    Pattern, Role, Term, TransactionPattern, sorted_set,
+    BalancePattern, ClaimedExecution, Comparison, Completeness, Flow, GroupPattern, MemberOutcome, MemberPattern,
+    OrderPattern, Pattern, Role, Term, TransactionPattern, sorted_set,
 };
 
 pub(crate) use facts::{outcome_name, winner};
@@ -71,11 +71,11 @@ impl Instance {
     }
 }
 
-type Visit<'a> = &'a mut dyn FnMut(&Instance);
+type InstanceVisitor<'a> = &'a mut dyn FnMut(&Instance);
 
 /// The execution result that the claimed outcomes imply for one transaction.
 struct ClaimedResult {
-    claim: Claim,
+    claim: ClaimedExecution,
     /// The index of the access that the transaction's rejection cites as its cause.
     cited: Option<usize>,
     winner: Option<TransactionId>,
@@ -106,7 +106,7 @@ pub(crate) fn for_each_instance(
     index: &BatchIndex<'_>,
     chunks: &[&Chunk],
     replay_accepts: bool,
-    visit: Visit<'_>,
+    visit: InstanceVisitor<'_>,
 ) -> Result<(), Finding> {
     let (mut claims, mut amounts) = (Vec::with_capacity(index.transactions.len()), Vec::new());
     for unit in &index.units {
@@ -121,9 +121,9 @@ pub(crate) fn for_each_instance(
             let claim = match &group {
                 None => own_result(entry),
                 Some(group) if is_observable => group.members[member].result,
-                Some(_) => Claim::Skipped,
+                Some(_) => ClaimedExecution::Skipped,
             };
-            let cited = if claim == Claim::Skipped { None } else { facts::cited_access(index, number) };
+            let cited = if claim == ClaimedExecution::Skipped { None } else { facts::cited_access(index, number) };
             let claimed = ClaimedResult { claim, cited, winner: winner(entry), is_observable };
             visit(&order(index, number, claim));
             visit(&transaction(index, number, &claimed, replay_accepts));
@@ -153,7 +153,7 @@ fn transaction(index: &BatchIndex<'_>, number: usize, claimed: &ClaimedResult, r
     Instance::new(Pattern::Transaction(pattern), number)
 }
 
-fn order(index: &BatchIndex<'_>, number: usize, claim: Claim) -> Instance {
+fn order(index: &BatchIndex<'_>, number: usize, claim: ClaimedExecution) -> Instance {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
     let wide = |sequence: ledger::Sequence| i128::from(sequence.get());
     let previous = number.checked_sub(1).map(|previous| index.transactions[previous].entry.sequence);
@@ -231,18 +231,18 @@ fn is_observable(group: &GroupPattern, unit: &[IndexedTransaction<'_>]) -> bool 
 fn member_patterns(entries: &[&Entry], completeness: Completeness) -> Vec<MemberPattern> {
     let (blamed, mut is_running) = (blamed_member(entries), completeness == Completeness::Complete);
     let pattern = |(member, entry)| {
-        let result = if is_running { own_result(entry) } else { Claim::Skipped };
-        is_running = result == Claim::Passes;
+        let result = if is_running { own_result(entry) } else { ClaimedExecution::Skipped };
+        is_running = result == ClaimedExecution::Passes;
         MemberPattern { result, blamed: blamed == Some(member), outcome: member_outcome(entry) }
     };
     entries.iter().copied().enumerate().map(pattern).collect()
 }
 
 /// The result that an outcome implies for a transaction that was executed.
-fn own_result(entry: &Entry) -> Claim {
+fn own_result(entry: &Entry) -> ClaimedExecution {
     match (&entry.outcome, member_outcome(entry)) {
-        (RecordedOutcome::Rejected(reason), MemberOutcome::Rejected) => Claim::Fails(reason.code()),
-        _ => Claim::Passes,
+        (RecordedOutcome::Rejected(reason), MemberOutcome::Rejected) => ClaimedExecution::Fails(reason.code()),
+        _ => ClaimedExecution::Passes,
     }
 }
 

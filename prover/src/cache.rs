@@ -12,7 +12,7 @@ use ledger::Hash;
 use crate::pattern::Pattern;
 
 /// The bytes charged for an entry besides its pattern's heap memory. A hash table that has just grown is 7/16 full.
-const ENTRY_BYTES: usize = 3 * size_of::<(Pattern, Hash)>();
+const ENTRY_OVERHEAD_BYTES: usize = 3 * size_of::<(Pattern, Hash)>();
 
 /// A set of proved patterns with a memory limit.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ impl PatternCache {
 }
 
 fn entry_bytes(pattern: &Pattern) -> usize {
-    ENTRY_BYTES + pattern.heap_bytes()
+    ENTRY_OVERHEAD_BYTES + pattern.heap_bytes()
 }
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use checker::Invariant::{
 use z3::ast::{Bool, Int};
 
 use crate::abstraction::Instance;
-use crate::formula::{Formula, Label, all, any, implies, number, sum, truth};
+use crate::formula::{Formula, ViolationLabel, all, any, implies, number, sum, truth};
 use crate::pattern::{
-    BalancePattern, Claim, Comparison, Completeness, Expiry, Flow, GroupPattern, MemberOutcome, OrderPattern, Pattern,
-    Role, TransactionPattern,
+    BalancePattern, ClaimedExecution, Comparison, Completeness, Expiry, Flow, GroupPattern, MemberOutcome,
+    OrderPattern, Pattern, Role, TransactionPattern,
 };
 use crate::rules::{self, ExecutionResult, GroupRun, ObjectUse, RuleCheck};
 
@@ -104,15 +104,15 @@ impl Encoder<'_> {
 
     /// Requires a condition. `cause` describes its violation.
     fn rule(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
-        self.formula.require(Label { invariant, part: None, cause }, condition);
+        self.formula.require(ViolationLabel { invariant, part: None, cause }, condition);
     }
 
     fn rule_for(&mut self, part: usize, invariant: Invariant, condition: &Bool, cause: &'static str) {
-        self.formula.require(Label { invariant, part: Some(part), cause }, condition);
+        self.formula.require(ViolationLabel { invariant, part: Some(part), cause }, condition);
     }
 
     /// A transaction's claimed result. Indexes are [relative](relative_index) to the cited one.
-    fn claimed(&mut self, part: usize, claim: Claim, state: Int) -> ExecutionResult {
+    fn claimed(&mut self, part: usize, claim: ClaimedExecution, state: Int) -> ExecutionResult {
         let name = self.transaction_name(part);
         let code = self.formula.define_int(&format!("{name}_result"), &code_of(claim));
         // an export spells out the precedence, so that a reader can change a result
@@ -134,7 +134,8 @@ impl Encoder<'_> {
         // Insufficient funds depend on outputs that the evidence does not list, so only the rejection's precedence is
         // checked.
         let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
-        let funds = funds.filter(|code| pattern.claim == Claim::Fails(*code)).map(|code| (code, truth(true)));
+        let funds =
+            funds.filter(|code| pattern.claim == ClaimedExecution::Fails(*code)).map(|code| (code, truth(true)));
         let mut checks: Vec<_> =
             facts.into_iter().chain(funds).map(|(code, fails)| RuleCheck::stateless(code, number(0), &fails)).collect();
         checks.extend(pattern.untimely_inputs.iter().map(|(rank, expiry)| {
@@ -228,11 +229,12 @@ impl Encoder<'_> {
                 MemberOutcome::Committed => run.is_running.clone(),
                 MemberOutcome::Rejected => failures[index].clone(),
                 MemberOutcome::OtherRejected(code) => {
-                    let blamed = pattern.members.iter().position(|it| it.blamed && it.result == Claim::Fails(code));
+                    let blamed =
+                        pattern.members.iter().position(|it| it.blamed && it.result == ClaimedExecution::Fails(code));
                     any(blamed.map(|blamed| failures[blamed].clone()))
                 }
                 MemberOutcome::OtherSequenced(other) => {
-                    all([complete.not(), truth(pattern.completeness == Completeness::Barred(other))])
+                    all([complete.not(), truth(pattern.completeness == Completeness::PartlySequenced(other))])
                 }
             };
             self.rule_for(index, Group, &is_right, "its outcome does not follow from the results of its group");
@@ -240,11 +242,11 @@ impl Encoder<'_> {
     }
 }
 
-fn code_of(claim: Claim) -> Int {
+fn code_of(claim: ClaimedExecution) -> Int {
     number(match claim {
-        Claim::Passes => rules::PASSES,
-        Claim::Skipped => rules::SKIPPED,
-        Claim::Fails(code) => code,
+        ClaimedExecution::Passes => rules::SUCCESS,
+        ClaimedExecution::Skipped => rules::SKIPPED,
+        ClaimedExecution::Fails(code) => code,
     })
 }
 

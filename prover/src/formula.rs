@@ -5,7 +5,7 @@ use z3::ast::{Bool, Int};
 
 /// Identifies a wrong claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Label {
+pub struct ViolationLabel {
     /// The violated property.
     pub invariant: Invariant,
     /// The index of the history's event, the group's member or the window's access, if the claim is about one.
@@ -22,7 +22,7 @@ pub struct Formula {
     /// The hypotheses that the solver assumes.
     pub assertions: Vec<Bool>,
     /// All ways in which a claim can be wrong.
-    pub violations: Vec<(Label, Bool)>,
+    pub violations: Vec<(ViolationLabel, Bool)>,
 }
 
 impl Formula {
@@ -54,7 +54,7 @@ impl Formula {
         symbol
     }
 
-    pub(crate) fn require(&mut self, label: Label, condition: &Bool) {
+    pub(crate) fn require(&mut self, label: ViolationLabel, condition: &Bool) {
         if condition.as_bool() != Some(true) {
             self.violations.push((label, condition.not()));
         }

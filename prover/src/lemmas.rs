@@ -12,7 +12,7 @@ mod symbolic;
 use std::sync::LazyLock;
 
 use crate::formula::Formula;
-use crate::solver::{ObligationSolver, SolverAnswer, SolverSettings};
+use crate::solver::{ObligationSolver, SolverResult, SolverSettings};
 
 /// A statement about all states and transactions.
 #[derive(Debug)]
@@ -67,9 +67,9 @@ pub fn prove(lemmas: &[Lemma], settings: SolverSettings) -> Result<usize, String
     let mut solver = ObligationSolver::new(settings);
     for Lemma { name, formula, .. } in lemmas {
         let cause = match solver.decide(formula) {
-            SolverAnswer::Proved => continue,
-            SolverAnswer::Refuted(_) => "it found a counterexample".to_owned(),
-            SolverAnswer::Unknown(reason) => reason,
+            SolverResult::Proved => continue,
+            SolverResult::Refuted(_) => "it found a counterexample".to_owned(),
+            SolverResult::Unknown(reason) => reason,
         };
         return Err(format!(
             "{} did not prove the lemma {name}: {cause}. Use the Z3 library that comes with this release",

@@ -125,14 +125,14 @@ pub struct TransactionPattern {
     /// the input that the rejection cites.
     pub untimely_inputs: Vec<(Comparison, Expiry)>,
     /// The transaction's claimed result.
-    pub claim: Claim,
+    pub claim: ClaimedExecution,
     /// The role of the object that the transaction's rejection cites, if any.
     pub cited: Option<Role>,
 }
 
 /// The claimed result of executing one transaction, regardless of later members of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
-pub enum Claim {
+pub enum ClaimedExecution {
     /// The transaction passes every check.
     Passes,
     /// The transaction is rejected with this [code](ledger::Rejection::code).
@@ -201,7 +201,7 @@ pub struct OrderPattern {
     pub response_is_above: Option<bool>,
     /// For a transaction with a signed head: whether the head's size is greater than the transaction's log position,
     /// and the claimed result, which shows whether the ledger accepted the head.
-    pub head_is_above: Option<(bool, Claim)>,
+    pub head_is_above: Option<(bool, ClaimedExecution)>,
 }
 
 /// The amounts of one asset in one transaction.
@@ -255,7 +255,7 @@ pub enum Completeness {
     /// The batch contains all members of the group.
     Complete,
     /// The member with this index is the first that was sequenced earlier, so the rest cannot be executed.
-    Barred(u16),
+    PartlySequenced(u16),
     /// Members are missing or out of order.
     Broken,
 }
@@ -264,7 +264,7 @@ pub enum Completeness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize)]
 pub struct MemberPattern {
     /// The claimed result of executing the member.
-    pub result: Claim,
+    pub result: ClaimedExecution,
     /// Whether the other members' rejections all name this member as the cause of the group's failure.
     pub blamed: bool,
     /// The member's recorded outcome.

@@ -24,7 +24,7 @@ use crate::encode::{encode, encode_instance};
 use crate::index::BatchIndex;
 use crate::lemmas;
 use crate::pattern::{ENCODER_VERSION, Pattern};
-use crate::solver::{ObligationSolver, SolverAnswer, SolverSettings, SolverStatistics};
+use crate::solver::{ObligationSolver, SolverResult, SolverSettings, SolverStatistics};
 use crate::version::solver_version;
 
 /// Settings of a prover.
@@ -55,14 +55,14 @@ pub struct SolverReport {
     /// Counters and timings for the solver's work.
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
-    pub answers: Vec<TimedAnswer>,
+    pub answers: Vec<TimedQuery>,
     /// The batch's transactions for which the solver was called, because of a cache miss or an audit.
     pub solved_entries: BTreeSet<usize>,
 }
 
 /// The result of one solver query, with its duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TimedAnswer {
+pub struct TimedQuery {
     /// The digest of the pattern.
     pub pattern: Hash,
     /// Number of transactions in the pattern.
@@ -89,7 +89,7 @@ pub struct ProofReport {
     /// Counters and timings for the proof.
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
-    pub answers: Vec<TimedAnswer>,
+    pub answers: Vec<TimedQuery>,
 }
 
 /// A prover for the calling thread, with its solver and its pattern cache.
@@ -230,11 +230,11 @@ impl Prover {
             report.solved_entries.insert(*entry);
             let (started, digest) = (Instant::now(), pattern.digest());
             let answer = self.solver.decide(&encode(pattern));
-            report.answers.push(TimedAnswer::of(digest, pattern, answer == SolverAnswer::Proved, started));
+            report.answers.push(TimedQuery::of(digest, pattern, answer == SolverResult::Proved, started));
             match answer {
-                SolverAnswer::Proved => report.patterns.insert(digest),
-                SolverAnswer::Unknown(reason) => return Err(undecided(chunks, first, &reason)),
-                SolverAnswer::Refuted(_) => {
+                SolverResult::Proved => report.patterns.insert(digest),
+                SolverResult::Unknown(reason) => return Err(undecided(chunks, first, &reason)),
+                SolverResult::Refuted(_) => {
                     // only the full instance shows which transaction is concerned
                     self.prove_instance(chunks, first)?;
                     return Err(undecided(chunks, first, "a counterexample to its pattern was not confirmed"));
@@ -257,17 +257,17 @@ impl Prover {
         let (started, mut digest) = (Instant::now(), None);
         instance.pattern.for_each_canonical(|pattern| digest = digest.or_else(|| Some(pattern.digest())));
         let proved = self.prove_instance(chunks, instance);
-        let answer = digest.map(|digest| TimedAnswer::of(digest, &instance.pattern, proved.is_ok(), started));
-        report.answers.extend(answer.map(|answer| TimedAnswer { audit: true, ..answer }));
+        let answer = digest.map(|digest| TimedQuery::of(digest, &instance.pattern, proved.is_ok(), started));
+        report.answers.extend(answer.map(|answer| TimedQuery { audit: true, ..answer }));
         proved
     }
 
     /// Proves an obligation in full and with its actual numbers.
     fn prove_instance(&mut self, chunks: &[&Chunk], instance: &Instance) -> Result<(), Finding> {
         match self.solver.decide(&encode_instance(instance)) {
-            SolverAnswer::Proved => Ok(()),
-            SolverAnswer::Unknown(reason) => Err(undecided(chunks, instance, &reason)),
-            SolverAnswer::Refuted(labels) => match labels.first() {
+            SolverResult::Proved => Ok(()),
+            SolverResult::Unknown(reason) => Err(undecided(chunks, instance, &reason)),
+            SolverResult::Refuted(labels) => match labels.first() {
                 Some(label) => Err(explain(&BatchIndex::of(chunks)?, instance, *label).into()),
                 None => Err(undecided(chunks, instance, "its counterexample violates no rule")),
             },
@@ -311,7 +311,7 @@ pub fn batches(chunks: &[Chunk]) -> impl Iterator<Item = Vec<&Chunk>> {
     chunks.chunk_by(|one, next| one.batch == next.batch).map(|batch| batch.iter().collect())
 }
 
-impl TimedAnswer {
+impl TimedQuery {
     fn of(digest: Hash, pattern: &Pattern, proved: bool, started: Instant) -> Self {
         Self { pattern: digest, transactions: pattern.transactions(), audit: false, proved, took: started.elapsed() }
     }
@@ -336,11 +336,11 @@ fn count(length: usize) -> u64 {
 mod tests {
     use super::*;
     use testing::fixture;
-    use testing::sample_history::{Scene, forgeries};
+    use testing::sample_history::{SampleHistory, forgeries};
 
     /// Returns forged chunks, and a prover whose cache wrongly contains their patterns as proved.
     fn tampered(audit_every: u64) -> (Vec<Chunk>, Prover) {
-        let scene = Scene::new();
+        let scene = SampleHistory::new();
         let lie = forgeries().into_iter().find(|lie| lie.name == "both spenders of one output committed");
         let chunks = lie.map(|lie| (lie.tell)(&scene)).unwrap_or_default();
         let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn nothing_is_proved_without_the_lemmas() {
         let mut prover = Prover { lemmas: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
-        let report = prover.judge(&Scene::new().honest()[0], &mut fixture::genesis());
+        let report = prover.judge(&SampleHistory::new().honest()[0], &mut fixture::genesis());
         assert_eq!(report.verdict, Verdict::Inconclusive("unproved".to_owned()));
     }
 

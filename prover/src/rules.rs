@@ -16,7 +16,7 @@ use crate::formula::{all, any, choose, implies, number, truth};
 use crate::pattern::Role;
 
 /// The result code of a transaction that passes every check, and of a check that passes.
-pub(crate) const PASSES: u16 = 0;
+pub(crate) const SUCCESS: u16 = 0;
 /// The result code of a group member that is not executed.
 pub(crate) const SKIPPED: u16 = 1;
 // The codes of `ledger::Rejection`, which never change.
@@ -35,7 +35,7 @@ const NOTE_REPEATED: u16 = 214;
 
 /// The rejection codes of each stage of checks, by precedence. Stages are numbered from 1. Within a stage, checks
 /// follow the sequence in which the transaction lists its objects.
-const STAGES: [&[u16]; 11] = [
+const CHECK_STAGES: [&[u16]; 11] = [
     &[EXPIRED],
     &[HEAD_UNKNOWN],
     &[NOT_YET_EXPIRED],
@@ -46,7 +46,7 @@ const STAGES: [&[u16]; 11] = [
     &[TOO_FRAGMENTED],
     &[TERMS_SETTLED],
     &[NOTE_REPEATED],
-    &[PASSES],
+    &[SUCCESS],
 ];
 
 /// The stage at which a transaction with this result stops, or 0 if no execution has that result.
@@ -54,12 +54,12 @@ pub(crate) fn stage_of(code: &Int) -> Int {
     let literal = code.as_i64();
     let is = |other: &u16| literal.map_or_else(|| code.eq(number(*other)), |code| truth(code == i64::from(*other)));
     (1_u8..)
-        .zip(STAGES)
+        .zip(CHECK_STAGES)
         .fold(number(0), |rest, (stage, codes)| choose(&any(codes.iter().map(is)), &number(stage), &rest))
 }
 
 pub(crate) fn passes(code: &Int) -> Bool {
-    code.eq(number(PASSES))
+    code.eq(number(SUCCESS))
 }
 
 pub(crate) fn is_absent(state: &Int) -> Bool {
@@ -80,7 +80,7 @@ pub(crate) struct RuleCheck {
     pub(crate) exists: Bool,
     pub(crate) stage: Int,
     pub(crate) index: Int,
-    /// [`PASSES`], or the code of the rejection.
+    /// [`SUCCESS`], or the code of the rejection.
     pub(crate) code: Int,
     /// The state that a rejection reports, which identifies the winner of a race. 0 if the check reads no state.
     pub(crate) state: Int,
@@ -89,7 +89,7 @@ pub(crate) struct RuleCheck {
 impl RuleCheck {
     /// A check that reads no object.
     pub(crate) fn stateless(code: u16, index: Int, fails: &Bool) -> Self {
-        let (stage, code) = (stage_of(&number(code)), choose(fails, &number(code), &number(PASSES)));
+        let (stage, code) = (stage_of(&number(code)), choose(fails, &number(code), &number(SUCCESS)));
         Self { exists: truth(true), stage, index, code, state: number(0) }
     }
 }
@@ -182,7 +182,7 @@ impl ObjectUse {
 
     pub(crate) fn check(&self, index: Int, state: &Int) -> RuleCheck {
         let rejection = choose(&is_spent(state), &self.code_if_spent, &self.code_if_absent);
-        let code = choose(&is_unspent(state), &number(PASSES), &rejection);
+        let code = choose(&is_unspent(state), &number(SUCCESS), &rejection);
         RuleCheck { exists: self.reads.clone(), stage: self.stage.clone(), index, code, state: state.clone() }
     }
 

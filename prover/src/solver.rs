@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use z3::ast::Bool;
 use z3::{Params, SatResult, Solver};
 
-use crate::formula::{Formula, Label};
+use crate::formula::{Formula, ViolationLabel};
 
 /// The factor by which the resource limit grows with each retry.
 const LIMIT_GROWTH: u32 = 8;
@@ -52,11 +52,11 @@ impl SolverSettings {
 
 /// The result of a solver query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SolverAnswer {
+pub enum SolverResult {
     /// No violation is satisfiable, so all claims hold.
     Proved,
     /// The solver found a counterexample. Lists the claims that it violates, as they appear in the formula.
-    Refuted(Vec<Label>),
+    Refuted(Vec<ViolationLabel>),
     /// The solver could not decide the query, for the given reason.
     Unknown(String),
 }
@@ -99,27 +99,27 @@ impl ObligationSolver {
     }
 
     /// Decides whether any claim can be wrong.
-    pub fn decide(&mut self, formula: &Formula) -> SolverAnswer {
+    pub fn decide(&mut self, formula: &Formula) -> SolverResult {
         self.query(formula, &formula.goal())
     }
 
     /// Decides whether the hypotheses of a formula can hold at all. If not, a proof would be vacuous.
     pub fn can_hold(&mut self, formula: &Formula) -> Option<bool> {
         match self.query(formula, &Bool::from_bool(true)) {
-            SolverAnswer::Refuted(_) => Some(true),
-            SolverAnswer::Proved => Some(false),
-            SolverAnswer::Unknown(_) => None,
+            SolverResult::Refuted(_) => Some(true),
+            SolverResult::Proved => Some(false),
+            SolverResult::Unknown(_) => None,
         }
     }
 
     /// Searches for a model of the hypotheses and the goal, with retries.
-    fn query(&mut self, formula: &Formula, goal: &Bool) -> SolverAnswer {
+    fn query(&mut self, formula: &Formula, goal: &Bool) -> SolverResult {
         let started = Instant::now();
         let (mut settings, mut attempt) = (self.settings, 0);
         let answer = loop {
             let attempt_started = Instant::now();
             let answer = self.check(formula, goal);
-            let is_unknown = matches!(answer, SolverAnswer::Unknown(_));
+            let is_unknown = matches!(answer, SolverResult::Unknown(_));
             // Z3 may give the same reason for both limits, so the clock tells them apart
             if is_unknown && attempt_started.elapsed() >= settings.watchdog / 2 {
                 tracing::warn!(after = ?settings.watchdog, "a solver query is slow and will be retried; check the prover's CPU limit");
@@ -148,29 +148,29 @@ impl ObligationSolver {
         self.statistics.replaced += 1;
     }
 
-    fn check(&self, formula: &Formula, goal: &Bool) -> SolverAnswer {
+    fn check(&self, formula: &Formula, goal: &Bool) -> SolverResult {
         self.solver.push();
         formula.assertions.iter().for_each(|assertion| self.solver.assert(assertion));
         self.solver.assert(goal);
         let answer = match self.solver.check() {
-            SatResult::Unsat => SolverAnswer::Proved,
+            SatResult::Unsat => SolverResult::Proved,
             SatResult::Sat => self.refutation(formula),
             SatResult::Unknown => {
-                SolverAnswer::Unknown(self.solver.get_reason_unknown().unwrap_or_else(|| "no reason given".to_owned()))
+                SolverResult::Unknown(self.solver.get_reason_unknown().unwrap_or_else(|| "no reason given".to_owned()))
             }
         };
         self.solver.pop(1);
         answer
     }
 
-    fn refutation(&self, formula: &Formula) -> SolverAnswer {
+    fn refutation(&self, formula: &Formula) -> SolverResult {
         let Some(model) = self.solver.get_model() else {
-            return SolverAnswer::Unknown("satisfiable without a model".to_owned());
+            return SolverResult::Unknown("satisfiable without a model".to_owned());
         };
-        let differs = |(label, violation): &(Label, Bool)| {
+        let differs = |(label, violation): &(ViolationLabel, Bool)| {
             let value = model.eval(violation, true).and_then(|value| value.as_bool());
             (value == Some(true)).then_some(*label)
         };
-        SolverAnswer::Refuted(formula.violations.iter().filter_map(differs).collect())
+        SolverResult::Refuted(formula.violations.iter().filter_map(differs).collect())
     }
 }

@@ -15,7 +15,7 @@ use storage::{
 use tempfile::TempDir;
 
 use crate::config::{LogId, RaftEntry, RaftNode, TypeConfig, Vote};
-use crate::fault::FatalSwitch;
+use crate::fault::FatalFaultLatch;
 use crate::log_store::{self, LogStore};
 use crate::state_machine::StateMachine;
 use crate::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault, SequencerOptions};
@@ -27,7 +27,7 @@ impl Default for RaftNode {
 }
 
 /// The position of an empty state machine, which openraft's test suite also snapshots.
-const NOTHING: Applied = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
+const NOTHING_APPLIED: Applied = Applied { last: EntryId { term: 0, node: 0, index: 0 }, membership: Bytes::new() };
 
 /// A machine whose only state is its position.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Machine for PositionMachine {
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
         self.0.sync()?;
-        Ok(self.0.checkpoint(self.applied()?.unwrap_or(NOTHING).encode(), Box::new(|| ()))?)
+        Ok(self.0.checkpoint(self.applied()?.unwrap_or(NOTHING_APPLIED).encode(), Box::new(|| ()))?)
     }
 
     fn newest_snapshot(&self) -> Result<Option<Arc<dyn SnapshotSource>>, MachineFault> {
@@ -74,7 +74,7 @@ impl Machine for PositionMachine {
 
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
         sink.finish()?;
-        Ok(self.applied()?.unwrap_or(NOTHING))
+        Ok(self.applied()?.unwrap_or(NOTHING_APPLIED))
     }
 }
 
@@ -128,7 +128,7 @@ struct FreshStores;
 
 impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores {
     async fn build(&self) -> Result<(TempDir, GaplessLog, StateMachine), StorageError<TypeConfig>> {
-        let (directory, fatal, compute) = (TempDir::new().unwrap(), FatalSwitch::new(), Arc::new(seams::Inline));
+        let (directory, fatal, compute) = (TempDir::new().unwrap(), FatalFaultLatch::new(), Arc::new(seams::Inline));
         // without a cache, entries are read back from disk
         let options = SequencerOptions { cache_bytes_max: 0, ..SequencerOptions::new(0) };
         let engine = SegmentLog::open(&directory.path().join("log"), b"suite", LogOptions::default()).unwrap();

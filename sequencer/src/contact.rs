@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::config::Vote;
-use crate::elections::ElectionPace;
+use crate::elections::ElectionBackoff;
 use crate::state_machine::Raft;
 use crate::{Leadership, NodeId, SequencerOptions, Status};
 
 #[derive(Debug, Default)]
-pub(crate) struct Contact(Mutex<ContactState>);
+pub(crate) struct FollowerContact(Mutex<ContactState>);
 
 #[derive(Debug, Default)]
 struct ContactState {
@@ -34,7 +34,7 @@ pub(crate) struct FollowerResponse {
     pub(crate) latency: Duration,
 }
 
-impl Contact {
+impl FollowerContact {
     pub(crate) fn record_response(&self, node: NodeId, sent: Instant) {
         self.state().responses.insert(node, FollowerResponse { received: Instant::now(), latency: sent.elapsed() });
     }
@@ -74,8 +74,8 @@ impl Contact {
 pub(crate) struct Heartbeats {
     pub(crate) raft: Raft,
     pub(crate) status: watch::Receiver<Status>,
-    pub(crate) contact: Arc<Contact>,
-    pub(crate) pace: Arc<ElectionPace>,
+    pub(crate) contact: Arc<FollowerContact>,
+    pub(crate) pace: Arc<ElectionBackoff>,
     pub(crate) options: Arc<SequencerOptions>,
 }
 

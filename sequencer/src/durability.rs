@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::config::{LogId, RaftEntry, Vote};
 use crate::encoding::{self, TransferRequest};
-use crate::fault::{FatalSwitch, StartFault};
+use crate::fault::{FatalFaultLatch, StartFault};
 use crate::log_store::{self, LogStore};
 use crate::machine::{Applied, CommittedEntry, EntryId, Machine, MachineFault};
 use crate::options::SequencerOptions;
@@ -72,7 +72,7 @@ impl LogEngine for StalledLog {
 
 /// A machine that has applied ten entries, and counts how often its state is replaced.
 #[derive(Debug, Default)]
-struct TenApplied {
+struct MachineAtIndexTen {
     restored: AtomicUsize,
 }
 
@@ -80,7 +80,7 @@ fn applied(index: u64) -> Applied {
     Applied { last: EntryId { term: 1, node: 1, index }, membership: Bytes::new() }
 }
 
-impl Machine for TenApplied {
+impl Machine for MachineAtIndexTen {
     fn applied(&self) -> Result<Option<Applied>, MachineFault> {
         Ok(Some(applied(10)))
     }
@@ -145,9 +145,9 @@ fn stalled(committed: Option<LogId>) -> Arc<StalledLog> {
     Arc::new(StalledLog { released: watch::Sender::new(false), batches: Mutex::default(), committed })
 }
 
-fn open(machine: &Arc<TenApplied>) -> (Arc<StalledLog>, LogStore, StateMachine) {
+fn open(machine: &Arc<MachineAtIndexTen>) -> (Arc<StalledLog>, LogStore, StateMachine) {
     let engine = stalled(None);
-    let (options, fatal) = (SequencerOptions::new(1), FatalSwitch::new());
+    let (options, fatal) = (SequencerOptions::new(1), FatalFaultLatch::new());
     let machine: Arc<dyn Machine> = machine.clone();
     let log: Arc<dyn LogEngine> = engine.clone();
     let (store, shared) =
@@ -184,7 +184,7 @@ async fn a_truncation_waits() -> bool {
 
 /// Whether a snapshot at this index replaces the state at index 10.
 async fn replaces_the_state_at_ten(index: u64) -> bool {
-    let machine: Arc<TenApplied> = Arc::default();
+    let machine: Arc<MachineAtIndexTen> = Arc::default();
     let (_engine, _store, mut state) = open(&machine);
     let snapshot = SnapshotData::Received(Box::new(DiscardingSink));
     // the restored state is always at 20; a different announced index is refused, but only after the replacement
@@ -231,7 +231,7 @@ async fn a_snapshot_that_is_not_needed_is_acknowledged_after_the_log_is_synced()
         compute: Arc::new(Inline),
         entropy: Arc::new(OsEntropy),
     };
-    let machine = Arc::new(TenApplied::default());
+    let machine = Arc::new(MachineAtIndexTen::default());
     let sequencer = Sequencer::start(SequencerOptions::new(1), dependencies, engine.clone(), machine).await.unwrap();
     engine.released.send_replace(false);
     engine.batches.lock().unwrap().clear();
@@ -264,8 +264,8 @@ async fn an_old_snapshot_does_not_replace_a_newer_state() {
 
 #[tokio::test]
 async fn a_log_that_lacks_committed_entries_is_refused() {
-    let machine: Arc<dyn Machine> = Arc::<TenApplied>::default();
-    let (options, fatal) = (SequencerOptions::new(1), FatalSwitch::new());
+    let machine: Arc<dyn Machine> = Arc::<MachineAtIndexTen>::default();
+    let (options, fatal) = (SequencerOptions::new(1), FatalFaultLatch::new());
     let opened = log_store::open(&options, stalled(Some(id(3))), Arc::new(Inline), machine, fatal);
     let refused = opened.err().unwrap();
     assert!(matches!(refused, StartFault::CommittedMissing { committed: 3, end: 0 }), "{refused}");
@@ -296,9 +296,9 @@ async fn large_payloads_are_not_prefetched_and_are_restored_for_the_machine() {
     use futures::TryStreamExt;
     use openraft::storage::RaftLogReader;
 
-    let (options, machine) = (SequencerOptions::new(1), Arc::new(TenApplied::default()));
+    let (options, machine) = (SequencerOptions::new(1), Arc::new(MachineAtIndexTen::default()));
     let (mut store, log) =
-        log_store::open(&options, stalled(None), Arc::new(Inline), machine, FatalSwitch::new()).unwrap();
+        log_store::open(&options, stalled(None), Arc::new(Inline), machine, FatalFaultLatch::new()).unwrap();
     let entry = |index, bytes| crate::config::RaftEntry {
         log_id: id(index),
         payload: openraft::EntryPayload::Normal(crate::config::Payload(vec![7; bytes].into())),

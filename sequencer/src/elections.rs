@@ -17,21 +17,21 @@ use crate::SequencerOptions;
 
 /// The maximum number of times that the election back-off doubles. With the default timers, this allows for syncs of
 /// about a minute.
-const DOUBLINGS_MAX: u32 = 8;
+const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 /// The head start that a last-resort candidate gives the others, in election timeouts. A voter that has seen a longer log
 /// delays its own campaign by one.
 const HEAD_START_TIMEOUTS: u32 = 4;
 
 #[derive(Debug)]
-pub(crate) struct ElectionPace {
+pub(crate) struct ElectionBackoff {
     vote_time: Duration,
     head_start: Duration,
     receiving_time: Duration,
-    state: Mutex<PaceState>,
+    state: Mutex<BackoffState>,
 }
 
 #[derive(Debug, Default)]
-struct PaceState {
+struct BackoffState {
     term: u64,
     /// The number of terms in which this node has stored a vote since the last commit.
     attempts: u32,
@@ -44,7 +44,7 @@ struct PaceState {
     grants: Option<(Instant, Instant)>,
 }
 
-impl ElectionPace {
+impl ElectionBackoff {
     pub(crate) fn new(options: &SequencerOptions) -> Self {
         let head_start = options.election_timeout_max * HEAD_START_TIMEOUTS;
         Self {
@@ -60,7 +60,7 @@ impl ElectionPace {
         let mut state = self.state();
         let is_new_term = std::mem::replace(&mut state.term, term) != term;
         state.attempts = state.attempts.saturating_add(u32::from(is_new_term));
-        let doubled = self.vote_time * (1 << DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
+        let doubled = self.vote_time * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
         // The other disks are probably as slow as this one. The upper limit discounts a single long stall.
         let wait = (sync * 3).clamp(doubled.saturating_sub(self.vote_time), doubled * 8);
         state.backoff = (!is_planted(Flaw::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
@@ -106,7 +106,7 @@ impl ElectionPace {
         !state.is_last_resort || now >= first + self.head_start
     }
 
-    fn state(&self) -> MutexGuard<'_, PaceState> {
+    fn state(&self) -> MutexGuard<'_, BackoffState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -122,7 +122,7 @@ mod tests {
             (200, [600, 600, 750, 1_750, 600]),
             (30_000, [2_000, 4_000, 8_000, 16_000, 2_000]),
         ] {
-            let pace = ElectionPace::new(&SequencerOptions::new(1));
+            let pace = ElectionBackoff::new(&SequencerOptions::new(1));
             let waits = [(0, 1), (0, 2), (1, 3), (1, 4), (4, 5)].map(|(committed_term, term)| {
                 pace.record_commit(committed_term);
                 pace.record_vote(term, Duration::from_millis(sync_ms));
@@ -135,7 +135,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_arriving_entry_delays_elections_only_while_it_moves() {
         let options = SequencerOptions::new(1);
-        let pace = ElectionPace::new(&options);
+        let pace = ElectionBackoff::new(&options);
         pace.record_arrival();
         assert!(pace.is_receiving() && !pace.accepts_grant(Instant::now()));
         tokio::time::advance(options.quiet_period()).await;
@@ -144,7 +144,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_last_resort_candidate_waits_anew_in_each_outage() {
-        let (pace, mut accepted) = (ElectionPace::new(&SequencerOptions::new(1)), Vec::new());
+        let (pace, mut accepted) = (ElectionBackoff::new(&SequencerOptions::new(1)), Vec::new());
         pace.set_last_resort(true);
         for seconds in [0, 2, 2, 60, 2, 2] {
             tokio::time::advance(Duration::from_secs(seconds)).await;

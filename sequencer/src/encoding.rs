@@ -204,7 +204,7 @@ impl Applied {
 // ---- entries ----
 
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
-enum KindForm {
+enum EntryKindForm {
     Blank,
     Membership(MembershipForm),
     Entry,
@@ -214,32 +214,32 @@ enum KindForm {
 fn write_entry(bytes: &mut Vec<u8>, entry: &RaftEntry) {
     let id = EntryId::from(entry.log_id);
     match &entry.payload {
-        EntryPayload::Blank => write(bytes, &(id, KindForm::Blank)),
-        EntryPayload::Membership(membership) => write(bytes, &(id, KindForm::Membership(membership.into()))),
+        EntryPayload::Blank => write(bytes, &(id, EntryKindForm::Blank)),
+        EntryPayload::Membership(membership) => write(bytes, &(id, EntryKindForm::Membership(membership.into()))),
         EntryPayload::Normal(Payload(payload)) => {
-            write(bytes, &(id, KindForm::Entry));
+            write(bytes, &(id, EntryKindForm::Entry));
             bytes.extend_from_slice(payload);
         }
     }
 }
 
 fn read_entry(mut bytes: Bytes) -> Option<RaftEntry> {
-    let (id, kind): (EntryId, KindForm) = read_front(&mut bytes)?;
+    let (id, kind): (EntryId, EntryKindForm) = read_front(&mut bytes)?;
     let payload = match kind {
-        KindForm::Blank if bytes.is_empty() => EntryPayload::Blank,
-        KindForm::Membership(form) if bytes.is_empty() => EntryPayload::Membership(form.membership()?),
-        KindForm::Entry => EntryPayload::Normal(Payload(bytes)),
-        KindForm::Blank | KindForm::Membership(_) => return None,
+        EntryKindForm::Blank if bytes.is_empty() => EntryPayload::Blank,
+        EntryKindForm::Membership(form) if bytes.is_empty() => EntryPayload::Membership(form.membership()?),
+        EntryKindForm::Entry => EntryPayload::Normal(Payload(bytes)),
+        EntryKindForm::Blank | EntryKindForm::Membership(_) => return None,
     };
     Some(RaftEntry { log_id: id.into(), payload })
 }
 
 /// Approximate size of an entry in a message or in the log, in bytes.
 pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
-    const HEADER: usize = 40;
+    const HEADER_BYTES: usize = 40;
     match &entry.payload {
-        EntryPayload::Blank | EntryPayload::Membership(_) => HEADER,
-        EntryPayload::Normal(Payload(payload)) => HEADER.saturating_add(payload.len()),
+        EntryPayload::Blank | EntryPayload::Membership(_) => HEADER_BYTES,
+        EntryPayload::Normal(Payload(payload)) => HEADER_BYTES.saturating_add(payload.len()),
     }
 }
 
@@ -395,27 +395,27 @@ impl EncodedForm for AppendResponse {
 }
 
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
-pub(crate) enum StreamForm {
+pub(crate) enum AppendResultForm {
     Matched(Option<EntryId>),
     Conflict(EntryId),
     HigherVote(VoteForm),
 }
 
 impl EncodedForm for AppendResult<TypeConfig> {
-    type Form = StreamForm;
+    type Form = AppendResultForm;
     const NAME: &'static str = "append stream answer";
-    fn to_form(&self) -> StreamForm {
+    fn to_form(&self) -> AppendResultForm {
         match self {
-            Ok(matched) => StreamForm::Matched(matched.map(EntryId::from)),
-            Err(AppendError::Conflict { log_id, .. }) => StreamForm::Conflict((*log_id).into()),
-            Err(AppendError::HigherVote(vote)) => StreamForm::HigherVote((*vote).into()),
+            Ok(matched) => AppendResultForm::Matched(matched.map(EntryId::from)),
+            Err(AppendError::Conflict { log_id, .. }) => AppendResultForm::Conflict((*log_id).into()),
+            Err(AppendError::HigherVote(vote)) => AppendResultForm::HigherVote((*vote).into()),
         }
     }
-    fn from_form(form: StreamForm) -> Option<Self> {
+    fn from_form(form: AppendResultForm) -> Option<Self> {
         Some(match form {
-            StreamForm::Matched(matched) => Ok(matched.map(LogId::from)),
-            StreamForm::Conflict(id) => Err(AppendError::Conflict { log_id: id.into(), hint: None }),
-            StreamForm::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
+            AppendResultForm::Matched(matched) => Ok(matched.map(LogId::from)),
+            AppendResultForm::Conflict(id) => Err(AppendError::Conflict { log_id: id.into(), hint: None }),
+            AppendResultForm::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         })
     }
 }
@@ -479,33 +479,34 @@ impl EncodedForm for TransferLeaderRequest<TypeConfig> {
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
-pub(crate) enum TransferForm {
+pub(crate) enum LeaderTransferForm {
     Accepted,
     VoteChanged { expected: VoteForm, actual: VoteForm },
     LogNotFlushed { expected: Option<EntryId>, actual: Option<EntryId> },
 }
 
 impl EncodedForm for TransferLeaderResponse<TypeConfig> {
-    type Form = TransferForm;
+    type Form = LeaderTransferForm;
     const NAME: &'static str = "leader transfer answer";
-    fn to_form(&self) -> TransferForm {
+    fn to_form(&self) -> LeaderTransferForm {
         match self {
-            Ok(()) => TransferForm::Accepted,
+            Ok(()) => LeaderTransferForm::Accepted,
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                TransferForm::VoteChanged { expected: (*expected).into(), actual: (*actual).into() }
+                LeaderTransferForm::VoteChanged { expected: (*expected).into(), actual: (*actual).into() }
             }
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                TransferForm::LogNotFlushed { expected: expected.map(EntryId::from), actual: actual.map(EntryId::from) }
-            }
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => LeaderTransferForm::LogNotFlushed {
+                expected: expected.map(EntryId::from),
+                actual: actual.map(EntryId::from),
+            },
         }
     }
-    fn from_form(form: TransferForm) -> Option<Self> {
+    fn from_form(form: LeaderTransferForm) -> Option<Self> {
         Some(match form {
-            TransferForm::Accepted => Ok(()),
-            TransferForm::VoteChanged { expected, actual } => {
+            LeaderTransferForm::Accepted => Ok(()),
+            LeaderTransferForm::VoteChanged { expected, actual } => {
                 Err(TransferLeaderError::VoteChanged { expected: expected.into(), actual: actual.into() })
             }
-            TransferForm::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
+            LeaderTransferForm::LogNotFlushed { expected, actual } => Err(TransferLeaderError::LogNotFlushed {
                 expected: expected.map(LogId::from),
                 actual: actual.map(LogId::from),
             }),
@@ -517,38 +518,38 @@ impl EncodedForm for TransferLeaderResponse<TypeConfig> {
 
 /// A node's response to a request for the index of a linearizable read.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ReadAnswer {
+pub(crate) enum ReadIndexResponse {
     Index(u64),
     NotLeader(Option<Leader>),
     NoMajority(String),
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
-pub(crate) enum ReadForm {
+pub(crate) enum ReadIndexForm {
     Index(u64),
     NotLeader(Option<(NodeId, String)>),
     NoMajority(String),
 }
 
-impl EncodedForm for ReadAnswer {
-    type Form = ReadForm;
+impl EncodedForm for ReadIndexResponse {
+    type Form = ReadIndexForm;
     const NAME: &'static str = "read index answer";
-    fn to_form(&self) -> ReadForm {
+    fn to_form(&self) -> ReadIndexForm {
         match self {
-            ReadAnswer::Index(index) => ReadForm::Index(*index),
-            ReadAnswer::NotLeader(leader) => {
-                ReadForm::NotLeader(leader.as_ref().map(|leader| (leader.id, leader.address.as_str().to_owned())))
+            ReadIndexResponse::Index(index) => ReadIndexForm::Index(*index),
+            ReadIndexResponse::NotLeader(leader) => {
+                ReadIndexForm::NotLeader(leader.as_ref().map(|leader| (leader.id, leader.address.as_str().to_owned())))
             }
-            ReadAnswer::NoMajority(why) => ReadForm::NoMajority(why.clone()),
+            ReadIndexResponse::NoMajority(why) => ReadIndexForm::NoMajority(why.clone()),
         }
     }
-    fn from_form(form: ReadForm) -> Option<Self> {
+    fn from_form(form: ReadIndexForm) -> Option<Self> {
         Some(match form {
-            ReadForm::Index(index) => ReadAnswer::Index(index),
-            ReadForm::NotLeader(leader) => {
-                ReadAnswer::NotLeader(leader.map(|(id, address)| Leader { id, address: Address::new(address) }))
+            ReadIndexForm::Index(index) => ReadIndexResponse::Index(index),
+            ReadIndexForm::NotLeader(leader) => {
+                ReadIndexResponse::NotLeader(leader.map(|(id, address)| Leader { id, address: Address::new(address) }))
             }
-            ReadForm::NoMajority(why) => ReadAnswer::NoMajority(why),
+            ReadIndexForm::NoMajority(why) => ReadIndexResponse::NoMajority(why),
         })
     }
 }
@@ -646,32 +647,34 @@ pub fn sender(method: Method, body: &[u8]) -> Option<NodeId> {
 
 /// The receiver's response to one step of a snapshot transfer.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum TransferAnswer {
+pub(crate) enum TransferResponse {
     /// The receiver has everything before this position.
-    At { file: u32, offset: u64 },
+    ResumeAt { file: u32, offset: u64 },
     /// The receiver already has this state or a newer one, or knows a newer vote.
     Done { vote: Vote },
 }
 
 #[derive(BorshSerialize, BorshDeserialize)]
-pub(crate) enum TransferAnswerForm {
-    At { file: u32, offset: u64 },
+pub(crate) enum TransferResponseForm {
+    ResumeAt { file: u32, offset: u64 },
     Done { vote: VoteForm },
 }
 
-impl EncodedForm for TransferAnswer {
-    type Form = TransferAnswerForm;
+impl EncodedForm for TransferResponse {
+    type Form = TransferResponseForm;
     const NAME: &'static str = "snapshot answer";
-    fn to_form(&self) -> TransferAnswerForm {
+    fn to_form(&self) -> TransferResponseForm {
         match self {
-            TransferAnswer::At { file, offset } => TransferAnswerForm::At { file: *file, offset: *offset },
-            TransferAnswer::Done { vote } => TransferAnswerForm::Done { vote: (*vote).into() },
+            TransferResponse::ResumeAt { file, offset } => {
+                TransferResponseForm::ResumeAt { file: *file, offset: *offset }
+            }
+            TransferResponse::Done { vote } => TransferResponseForm::Done { vote: (*vote).into() },
         }
     }
-    fn from_form(form: TransferAnswerForm) -> Option<Self> {
+    fn from_form(form: TransferResponseForm) -> Option<Self> {
         Some(match form {
-            TransferAnswerForm::At { file, offset } => TransferAnswer::At { file, offset },
-            TransferAnswerForm::Done { vote } => TransferAnswer::Done { vote: vote.into() },
+            TransferResponseForm::ResumeAt { file, offset } => TransferResponse::ResumeAt { file, offset },
+            TransferResponseForm::Done { vote } => TransferResponse::Done { vote: vote.into() },
         })
     }
 }

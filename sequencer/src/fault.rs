@@ -169,11 +169,11 @@ fn describe(leader: &Option<Leader>) -> String {
 
 /// Keeps the first reason why the node cannot continue, and notifies all watchers.
 #[derive(Debug, Clone)]
-pub(crate) struct FatalSwitch(Arc<watch::Sender<Option<FatalFault>>>);
+pub(crate) struct FatalFaultLatch(Arc<watch::Sender<Option<FatalFault>>>);
 
-impl FatalSwitch {
+impl FatalFaultLatch {
     pub(crate) fn new() -> Self {
-        FatalSwitch(Arc::new(watch::Sender::new(None)))
+        FatalFaultLatch(Arc::new(watch::Sender::new(None)))
     }
 
     /// Records the first fatal fault. Later faults are ignored, because they follow from the first.

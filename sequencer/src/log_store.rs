@@ -27,15 +27,15 @@ pub(crate) use self::reader::LogStoreReader;
 use self::sync_times::SyncTimes;
 use self::writer::PendingWrite;
 use crate::config::{LogId, Vote};
-use crate::elections::ElectionPace;
+use crate::elections::ElectionBackoff;
 use crate::encoding::{self, EncodedForm, Malformed};
-use crate::fault::FatalSwitch;
+use crate::fault::FatalFaultLatch;
 use crate::machine::Machine;
 use crate::{NodeId, SequencerOptions, StartFault};
 
 /// Writes that may wait for their sync before openraft has to wait. A few would suffice, because the engine batches
 /// them; this is only a bound.
-const PENDING_MAX: usize = 1024;
+const PENDING_WRITES_MAX: usize = 1024;
 
 /// The writing side. openraft holds the only instance.
 pub(crate) struct LogStore {
@@ -55,7 +55,7 @@ pub(crate) struct LogStoreInner {
     /// Bytes of entries in the log. Compaction watches this.
     live_bytes: watch::Sender<u64>,
     /// The election back-off, which is updated whenever a vote or a commit is stored.
-    pub(crate) election_pace: Arc<ElectionPace>,
+    pub(crate) election_pace: Arc<ElectionBackoff>,
 }
 
 #[derive(Debug, Clone)]
@@ -162,7 +162,7 @@ pub(crate) fn open(
     engine: Arc<dyn LogEngine>,
     compute: Arc<dyn Compute>,
     machine: Arc<dyn Machine>,
-    fatal: FatalSwitch,
+    fatal: FatalFaultLatch,
 ) -> Result<(LogStore, Arc<LogStoreInner>), StartFault> {
     let state = load(&*engine)?;
     let shared = Arc::new(LogStoreInner {
@@ -174,10 +174,10 @@ pub(crate) fn open(
         log_bytes_max: options.log_bytes_max,
         state: Mutex::new(state),
         live_bytes: watch::Sender::new(0),
-        election_pace: Arc::new(ElectionPace::new(options)),
+        election_pace: Arc::new(ElectionBackoff::new(options)),
     });
     shared.publish_live_bytes();
-    let (pending, queue) = mpsc::channel(PENDING_MAX);
+    let (pending, queue) = mpsc::channel(PENDING_WRITES_MAX);
     drop(seams::tasks::spawn(writer::report(Arc::clone(&shared), queue, fatal)));
     Ok((LogStore { shared: Arc::clone(&shared), pending }, shared))
 }

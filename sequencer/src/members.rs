@@ -12,7 +12,7 @@ use seams::{Address, compiled_once};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::{LeaderId, RaftMetrics, RaftNode, TypeConfig};
-use crate::encoding::ReadAnswer;
+use crate::encoding::ReadIndexResponse;
 use crate::fault::MemberFault;
 use crate::sequencer::{Sequencer, leader};
 use crate::status::{RaftRole, Status};
@@ -175,9 +175,9 @@ impl Sequencer {
     /// change.
     async fn confirm_leadership(&self) -> Result<(), MemberFault> {
         match self.own_read_index(self.options().election_timeout_max).await {
-            Ok(ReadAnswer::Index(_)) => Ok(()),
-            Ok(ReadAnswer::NotLeader(leader)) => Err(MemberFault::NotLeader { leader }),
-            Ok(ReadAnswer::NoMajority(why)) => Err(MemberFault::Unknown(why)),
+            Ok(ReadIndexResponse::Index(_)) => Ok(()),
+            Ok(ReadIndexResponse::NotLeader(leader)) => Err(MemberFault::NotLeader { leader }),
+            Ok(ReadIndexResponse::NoMajority(why)) => Err(MemberFault::Unknown(why)),
             Err(fault) => Err(MemberFault::Unknown(fault.to_string())),
         }
     }

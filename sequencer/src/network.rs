@@ -19,11 +19,11 @@ use seams::{Address, CallError, Transport};
 pub(crate) use self::peer::PeerConnection;
 use self::peer::{AppendTimeout, Reachability};
 pub(crate) use self::serve::{NOT_SERVED, STOPPED, UNREADABLE, refused};
-pub(crate) use self::waiters::Waiters;
+pub(crate) use self::waiters::CommitWaiters;
 use crate::NodeId;
 use crate::config::{RaftNode, TypeConfig};
-use crate::contact::Contact;
-use crate::elections::ElectionPace;
+use crate::contact::FollowerContact;
+use crate::elections::ElectionBackoff;
 use crate::options::SequencerOptions;
 use crate::state_machine::StateMachine;
 use crate::transfers::Transfers;
@@ -34,9 +34,9 @@ pub(crate) struct PeerFactory {
     pub(crate) options: Arc<SequencerOptions>,
     pub(crate) state_machine: StateMachine,
     pub(crate) transfers: Transfers,
-    pub(crate) waiters: Arc<Waiters>,
-    pub(crate) contact: Arc<Contact>,
-    pub(crate) pace: Arc<ElectionPace>,
+    pub(crate) waiters: Arc<CommitWaiters>,
+    pub(crate) contact: Arc<FollowerContact>,
+    pub(crate) pace: Arc<ElectionBackoff>,
 }
 
 impl PeerFactory {

@@ -9,7 +9,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use seams::{CallError, Method, compiled_once};
 use tokio::time::{Instant, timeout_at};
 
-use crate::encoding::{self, ReadAnswer};
+use crate::encoding::{self, ReadIndexResponse};
 use crate::fault::ReadFault;
 use crate::sequencer::Sequencer;
 use crate::status::Leader;
@@ -29,10 +29,10 @@ impl Sequencer {
         let ask = async {
             loop {
                 let leader = match self.own_read_index(timeout).await? {
-                    ReadAnswer::Index(index) => return Ok(index),
-                    ReadAnswer::NoMajority(why) => return Err(ReadFault::NoMajority(why)),
-                    ReadAnswer::NotLeader(Some(leader)) if leader.id != self.id() => leader,
-                    ReadAnswer::NotLeader(_) => return Err(ReadFault::NotLeader { leader: None }),
+                    ReadIndexResponse::Index(index) => return Ok(index),
+                    ReadIndexResponse::NoMajority(why) => return Err(ReadFault::NoMajority(why)),
+                    ReadIndexResponse::NotLeader(Some(leader)) if leader.id != self.id() => leader,
+                    ReadIndexResponse::NotLeader(_) => return Err(ReadFault::NotLeader { leader: None }),
                 };
                 // a frozen leader never responds, and cancelling the request loses nothing
                 tokio::select! {
@@ -75,9 +75,9 @@ impl Sequencer {
         let answer = self.transport().call_node(leader.id, &leader.address, Method::ReadIndex, body, timeout).await?;
         let answer = encoding::decode(&answer).map_err(|error| CallError::Lost(error.to_string()))?;
         match answer {
-            ReadAnswer::Index(index) => Ok(index),
-            ReadAnswer::NoMajority(why) => Err(ReadFault::NoMajority(why)),
-            ReadAnswer::NotLeader(leader) => Err(ReadFault::NotLeader { leader }),
+            ReadIndexResponse::Index(index) => Ok(index),
+            ReadIndexResponse::NoMajority(why) => Err(ReadFault::NoMajority(why)),
+            ReadIndexResponse::NotLeader(leader) => Err(ReadFault::NotLeader { leader }),
         }
     }
 
@@ -85,15 +85,15 @@ impl Sequencer {
     ///
     /// # Errors
     /// [`ReadFault::Stopped`].
-    pub(crate) async fn own_read_index(&self, timeout: Duration) -> Result<ReadAnswer, ReadFault> {
+    pub(crate) async fn own_read_index(&self, timeout: Duration) -> Result<ReadIndexResponse, ReadFault> {
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
         match self.raft().get_read_linearizer(option).await {
-            Ok(linearizer) => Ok(ReadAnswer::Index(linearizer.read_log_id().index())),
+            Ok(linearizer) => Ok(ReadIndexResponse::Index(linearizer.read_log_id().index())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Ok(ReadAnswer::NotLeader(crate::sequencer::leader(&forward)))
+                Ok(ReadIndexResponse::NotLeader(crate::sequencer::leader(&forward)))
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(error))) => {
-                Ok(ReadAnswer::NoMajority(error.to_string()))
+                Ok(ReadIndexResponse::NoMajority(error.to_string()))
             }
             Err(RaftError::Fatal(_)) => Err(ReadFault::Stopped(self.stop_reason())),
         }

@@ -23,14 +23,14 @@ use tokio::time::{Instant, timeout_at};
 use crate::NodeId;
 use crate::compaction::Compaction;
 use crate::config::{Payload, RaftMetrics, RaftNode, Response, SeamsRuntime, TypeConfig, raft_config};
-use crate::contact::{Contact, Heartbeats};
+use crate::contact::{FollowerContact, Heartbeats};
 use crate::encoding;
-use crate::fault::{FatalFault, FatalSwitch, InitializeFault, ProposeFault, StartFault};
+use crate::fault::{FatalFault, FatalFaultLatch, InitializeFault, ProposeFault, StartFault};
 use crate::log_store;
 use crate::machine::{EntryId, Machine};
-use crate::network::{NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, Waiters, refused, serve};
+use crate::network::{CommitWaiters, NOT_SERVED, PeerFactory, STOPPED, UNREADABLE, refused, serve};
 use crate::options::SequencerOptions;
-use crate::snapshot_transfer::{self, Receiver};
+use crate::snapshot_transfer::{self, SnapshotReceiver};
 use crate::state_machine::{Raft, StateMachine};
 use crate::status::{Leader, Leadership, RaftRole, Status, StatusReader};
 use crate::transfers::{SnapshotProgress, Transfers};
@@ -81,14 +81,14 @@ struct SequencerInner {
     raft: Raft,
     state_machine: StateMachine,
     log: Arc<log_store::LogStoreInner>,
-    receiver: Receiver,
+    receiver: SnapshotReceiver,
     status: watch::Receiver<Status>,
     leadership: watch::Receiver<Leadership>,
     transfer_target: watch::Sender<Option<NodeId>>,
-    waiters: Arc<Waiters>,
-    contact: Arc<Contact>,
+    waiters: Arc<CommitWaiters>,
+    contact: Arc<FollowerContact>,
     transfers: Transfers,
-    fatal: FatalSwitch,
+    fatal: FatalFaultLatch,
     /// Bytes of proposals that can still be accepted.
     proposal_permits: Semaphore,
     member_changes: Mutex<()>,
@@ -118,7 +118,7 @@ impl Sequencer {
         options.check()?;
         let config = raft_config(&options)?;
         let options = Arc::new(options);
-        let fatal = FatalSwitch::new();
+        let fatal = FatalFaultLatch::new();
         let SequencerDependencies { transport, compute, entropy } = dependencies;
         let (store, log) = log_store::open(&options, log, Arc::clone(&compute), Arc::clone(&machine), fatal.clone())?;
         let state_machine =
@@ -161,7 +161,7 @@ impl Sequencer {
         drop(seams::tasks::spawn(compaction.run()));
         Ok(Sequencer(OpaqueArc::new(SequencerInner {
             transport,
-            receiver: Receiver::new(raft.clone(), state_machine.clone(), &options),
+            receiver: SnapshotReceiver::new(raft.clone(), state_machine.clone(), &options),
             raft,
             state_machine,
             log,
@@ -390,7 +390,7 @@ impl Sequencer {
         leads && !self.answers(member, self.0.options.election_timeout_max)
     }
 
-    pub(crate) fn contact(&self) -> &Contact {
+    pub(crate) fn contact(&self) -> &FollowerContact {
         &self.0.contact
     }
 
@@ -470,7 +470,7 @@ fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
 }
 
 /// Follows openraft's metrics. Raises a fatal fault if openraft ends without a shutdown.
-fn watch_status(raft: &Raft, fatal: FatalSwitch) -> (watch::Receiver<Status>, watch::Receiver<Leadership>) {
+fn watch_status(raft: &Raft, fatal: FatalFaultLatch) -> (watch::Receiver<Status>, watch::Receiver<Leadership>) {
     let mut metrics = raft.metrics();
     let mut reader = StatusReader::default();
     let (sender, receiver) = watch::channel(reader.read(&metrics.borrow_watched()));

@@ -23,7 +23,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{TypeConfig, Vote};
-use crate::encoding::{self, TransferAnswer, TransferRequest};
+use crate::encoding::{self, TransferRequest, TransferResponse};
 use crate::machine::Applied;
 use crate::network::{PeerConnection, STOPPED, UNREADABLE, refused};
 use crate::options::SequencerOptions;
@@ -33,7 +33,7 @@ use crate::transfer_window::{PIECES_MAX, TransferWindow};
 /// [`CallError::Refused`] code: the receiver has no record of this transfer. The sender must restart the transfer.
 const UNKNOWN_TRANSFER: u16 = 16;
 /// [`CallError::Refused`] code: the receiver's disk failed.
-const NOT_STORED: u16 = 17;
+const STORAGE_FAILED: u16 = 17;
 /// [`CallError::Refused`] code: the receiver is fetching its state elsewhere ([`crate::offer`]). The sender must offer
 /// the same snapshot again.
 pub(crate) const DEFERRED: u16 = 18;
@@ -86,8 +86,8 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
     let (mut is_pipelined, began) = (true, Instant::now());
     loop {
         answer = match answer {
-            TransferAnswer::Done { vote } => return Ok(vote),
-            TransferAnswer::At { file, .. } if file_at(manifest, file).is_none() => {
+            TransferResponse::Done { vote } => return Ok(vote),
+            TransferResponse::ResumeAt { file, .. } if file_at(manifest, file).is_none() => {
                 tracing::info!(
                     node = peer.id,
                     seconds = began.elapsed().as_secs_f64(),
@@ -96,7 +96,9 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
                 peer.transfers.advance(peer.id, true);
                 ask(peer, &TransferRequest::Finish { transfer, vote }).await?
             }
-            TransferAnswer::At { file, offset } => send_from(peer, source, (file, offset), is_pipelined).await?,
+            TransferResponse::ResumeAt { file, offset } => {
+                send_from(peer, source, (file, offset), is_pipelined).await?
+            }
         };
         // a receiver that stops early runs an older release, which discards pieces that arrive out of order
         is_pipelined = false;
@@ -110,7 +112,7 @@ async fn send_from(
     source: &Arc<dyn SnapshotSource>,
     mut next: (u32, u64),
     is_pipelined: bool,
-) -> Result<TransferAnswer, CallError> {
+) -> Result<TransferResponse, CallError> {
     let (manifest, options) = (source.manifest(), &peer.options);
     let transfer = *manifest.digest().as_bytes();
     let mut window = TransferWindow::new(options.snapshot_piece_bytes, options.snapshot_piece_timeout);
@@ -131,9 +133,11 @@ async fn send_from(
                 Ok::<_, CallError>((answer, next, length, began.elapsed()))
             });
         }
-        let Some(answered) = sent.next().await else { return Ok(TransferAnswer::At { file: next.0, offset: next.1 }) };
+        let Some(answered) = sent.next().await else {
+            return Ok(TransferResponse::ResumeAt { file: next.0, offset: next.1 });
+        };
         let (answer, expected, length, latency) = answered?;
-        if !matches!(answer, TransferAnswer::At { file, offset } if (file, offset) >= expected) {
+        if !matches!(answer, TransferResponse::ResumeAt { file, offset } if (file, offset) >= expected) {
             return Ok(answer);
         }
         window.answered(length, latency);
@@ -157,7 +161,7 @@ async fn piece(
     read.map_err(|fault| CallError::Unreachable(format!("this node's snapshot cannot be read: {fault}")))
 }
 
-async fn ask(peer: &PeerConnection, request: &TransferRequest) -> Result<TransferAnswer, CallError> {
+async fn ask(peer: &PeerConnection, request: &TransferRequest) -> Result<TransferResponse, CallError> {
     let timeout = match request {
         TransferRequest::Begin { .. } | TransferRequest::Finish { .. } => peer.options.snapshot_install_timeout,
         TransferRequest::Piece { .. } => peer.options.snapshot_piece_timeout,
@@ -170,11 +174,11 @@ async fn ask(peer: &PeerConnection, request: &TransferRequest) -> Result<Transfe
 
 /// Receives the snapshots that are sent to this node.
 #[derive(Clone)]
-pub(crate) struct Receiver {
+pub(crate) struct SnapshotReceiver {
     raft: Raft,
     state_machine: StateMachine,
     /// The running transfer. Locked during each step, including the installation.
-    incoming: Arc<Mutex<Option<Incoming>>>,
+    incoming: Arc<Mutex<Option<IncomingTransfer>>>,
     /// Wakes waiting pieces each time a transfer request has been handled.
     advanced: Arc<Notify>,
     /// Limits how many out-of-order pieces may wait for earlier pieces: one window for the current attempt and one for
@@ -183,7 +187,7 @@ pub(crate) struct Receiver {
     piece_timeout: Duration,
 }
 
-struct Incoming {
+struct IncomingTransfer {
     transfer: [u8; 32],
     vote: Vote,
     manifest: Manifest,
@@ -193,15 +197,15 @@ struct Incoming {
     offset: u64,
 }
 
-impl Incoming {
-    fn at(&self) -> TransferAnswer {
-        TransferAnswer::At { file: self.file, offset: self.offset }
+impl IncomingTransfer {
+    fn at(&self) -> TransferResponse {
+        TransferResponse::ResumeAt { file: self.file, offset: self.offset }
     }
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     pub(crate) fn new(raft: Raft, state_machine: StateMachine, options: &SequencerOptions) -> Self {
-        Receiver {
+        SnapshotReceiver {
             raft,
             state_machine,
             incoming: Arc::default(),
@@ -230,8 +234,8 @@ impl Receiver {
         let answer = step.await.map_err(|error| refused(STOPPED, error))??;
         // sync the log first: the leader counts the snapshot's entries as stored on this node, even if the snapshot was
         // skipped because the log already has them
-        if matches!(answer, TransferAnswer::Done { .. }) {
-            self.state_machine.log_synced().await.map_err(|fault| refused(NOT_STORED, fault))?;
+        if matches!(answer, TransferResponse::Done { .. }) {
+            self.state_machine.log_synced().await.map_err(|fault| refused(STORAGE_FAILED, fault))?;
         }
         Ok(encoding::encode(&answer))
     }
@@ -241,7 +245,7 @@ impl Receiver {
         self.raft.metrics().borrow_watched().vote
     }
 
-    async fn begin(&self, vote: Vote, manifest: &Bytes) -> Result<TransferAnswer, CallError> {
+    async fn begin(&self, vote: Vote, manifest: &Bytes) -> Result<TransferResponse, CallError> {
         let manifest = Manifest::decode(manifest).ok_or_else(|| refused(UNREADABLE, "the manifest"))?;
         let applied = Applied::decode(manifest.label()).ok_or_else(|| refused(UNREADABLE, "the position"))?;
         let transfer = *manifest.digest().as_bytes();
@@ -250,26 +254,26 @@ impl Receiver {
         let present = *self.state_machine.watch_applied().borrow();
         let outvoted = vote.partial_cmp(&own).is_none_or(std::cmp::Ordering::is_lt);
         if outvoted || present >= Some(applied.last.index) {
-            return Ok(TransferAnswer::Done { vote: own });
+            return Ok(TransferResponse::Done { vote: own });
         }
         match &mut *incoming {
             Some(known) if known.transfer == transfer => {
                 known.vote = vote;
                 return Ok(known.at());
             }
-            Some(other) if other.vote > vote => return Ok(TransferAnswer::Done { vote: other.vote }),
+            Some(other) if other.vote > vote => return Ok(TransferResponse::Done { vote: other.vote }),
             Some(_) | None => {}
         }
         *incoming = None;
         let copy = manifest.clone();
         let begun = self.state_machine.call_or_stop(move |machine| machine.begin_restore(copy)).await;
-        let sink = begun.map_err(|fault| refused(NOT_STORED, fault))?;
-        let begun = Incoming { transfer, vote, manifest, applied, sink, file: 0, offset: 0 };
+        let sink = begun.map_err(|fault| refused(STORAGE_FAILED, fault))?;
+        let begun = IncomingTransfer { transfer, vote, manifest, applied, sink, file: 0, offset: 0 };
         Ok(incoming.insert(begun).at())
     }
 
     /// Locks the transfer once the pieces before this position are written, or are not expected any more.
-    async fn lock_at(&self, transfer: [u8; 32], position: (u32, u64)) -> MutexGuard<'_, Option<Incoming>> {
+    async fn lock_at(&self, transfer: [u8; 32], position: (u32, u64)) -> MutexGuard<'_, Option<IncomingTransfer>> {
         let (deadline, permit) = (Instant::now() + self.piece_timeout, self.early_pieces.try_acquire());
         loop {
             let (advanced, slot) = (self.advanced.notified(), self.incoming.lock().await);
@@ -288,7 +292,7 @@ impl Receiver {
         file: u32,
         offset: u64,
         bytes: Bytes,
-    ) -> Result<TransferAnswer, CallError> {
+    ) -> Result<TransferResponse, CallError> {
         let mut slot = self.lock_at(transfer, (file, offset)).await;
         let known = slot.take_if(|known| known.transfer == transfer);
         let Some(mut incoming) = known else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
@@ -315,7 +319,7 @@ impl Receiver {
         Ok(slot.insert(incoming).at())
     }
 
-    async fn finish(&self, transfer: [u8; 32], vote: Vote) -> Result<TransferAnswer, CallError> {
+    async fn finish(&self, transfer: [u8; 32], vote: Vote) -> Result<TransferResponse, CallError> {
         let mut slot = self.incoming.lock().await;
         let known = slot.take_if(|known| known.transfer == transfer);
         let Some(incoming) = known else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
@@ -332,7 +336,7 @@ impl Receiver {
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let answer = installed.map_err(|fatal| refused(STOPPED, fatal))?;
-        Ok(TransferAnswer::Done { vote: answer.vote })
+        Ok(TransferResponse::Done { vote: answer.vote })
     }
 
     /// Converts a storage fault into a refusal for the sender. Stops the node if its disk has failed, because nothing
@@ -345,7 +349,7 @@ impl Receiver {
         if !fault.retry_is_safe() {
             drop(self.state_machine.stop(fault.clone().into()));
         }
-        refused(NOT_STORED, fault)
+        refused(STORAGE_FAILED, fault)
     }
 }
 

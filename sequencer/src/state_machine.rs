@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::config::{LogId, Payload, RaftEntry, Response, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::encoding;
-use crate::fault::{FatalFault, FatalSwitch};
+use crate::fault::{FatalFault, FatalFaultLatch};
 use crate::log_store;
 use crate::machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};
 use crate::options::SequencerOptions;
@@ -43,7 +43,7 @@ struct StateMachineInner {
     machine: Arc<dyn Machine>,
     compute: Arc<dyn Compute>,
     log: Arc<log_store::LogStoreInner>,
-    fatal: FatalSwitch,
+    fatal: FatalFaultLatch,
     apply_bytes_max: usize,
     apply_entries_max: usize,
     piece_bytes: usize,
@@ -62,7 +62,7 @@ impl StateMachine {
         machine: Arc<dyn Machine>,
         compute: Arc<dyn Compute>,
         log: Arc<log_store::LogStoreInner>,
-        fatal: FatalSwitch,
+        fatal: FatalFaultLatch,
     ) -> Self {
         StateMachine(Arc::new(StateMachineInner {
             machine,

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The maximum window size. Half of these bytes fill the HTTP/2 window while the rest are being read or written.
 const BYTES_MAX: usize = 64 << 20;
 /// The queueing delay that is tolerated within one region. Across sites, it is the latency of the fastest piece.
-const QUEUEING_MAX: Duration = Duration::from_millis(10);
+const QUEUEING_DELAY_MAX: Duration = Duration::from_millis(10);
 /// The maximum number of pieces in flight, regardless of their size.
 pub(crate) const PIECES_MAX: usize = 32;
 
@@ -57,7 +57,7 @@ impl TransferWindow {
         }
         let wanted = if latency >= self.timeout / 4 {
             self.bytes_max / 2
-        } else if latency > self.fastest + self.fastest.max(QUEUEING_MAX) {
+        } else if latency > self.fastest + self.fastest.max(QUEUEING_DELAY_MAX) {
             self.bytes_max.saturating_sub(bytes / 2)
         } else {
             self.bytes_max + bytes

@@ -31,9 +31,9 @@ pub(crate) const SMALL_BUNDLE_BYTES: usize = 8 * 1024;
 
 /// Adapts [`Compute`] to the ledger's [`Parallel`] trait. The caller must already be off the async runtime.
 #[derive(Debug, Clone, Copy)]
-pub struct Cores<'a>(pub &'a dyn Compute);
+pub struct ParallelCompute<'a>(pub &'a dyn Compute);
 
-impl Parallel for Cores<'_> {
+impl Parallel for ParallelCompute<'_> {
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         self.0.for_each(count, job);
     }
@@ -85,7 +85,7 @@ pub fn validate_bundle(
     compute: &dyn Compute,
 ) -> BundleVerdicts {
     let transactions = slice_transactions(layout.members().len());
-    validate_in_slices(bytes, layout, identity, limits, &Cores(compute), transactions)
+    validate_in_slices(bytes, layout, identity, limits, &ParallelCompute(compute), transactions)
 }
 
 /// Validates a bundle like [`validate_bundle`], with an explicit slice size. Each slice takes whole submissions until
@@ -137,20 +137,20 @@ fn split_into_slices(submissions: &[Submission], slice_transactions: usize) -> V
 }
 
 /// The decoded members of one submission.
-enum Decoded {
-    Whole(Vec<ReceivedTransaction>),
+enum DecodedSubmission {
+    Complete(Vec<ReceivedTransaction>),
     /// At least one member cannot be decoded. Holds a flag per member, set if that member is decodable.
-    Broken(Vec<bool>),
+    Malformed(Vec<bool>),
 }
 
-fn decode(bytes: &[u8], layout: &BundleLayout, submission: &Submission) -> Decoded {
+fn decode(bytes: &[u8], layout: &BundleLayout, submission: &Submission) -> DecodedSubmission {
     let ranges = &layout.members()[submission.members.clone()];
     let decode = |range: &std::ops::Range<usize>| ReceivedTransaction::decode(&bytes[range.clone()]).ok();
     let members: Vec<Option<ReceivedTransaction>> = ranges.iter().map(decode).collect();
     if members.iter().all(Option::is_some) {
-        Decoded::Whole(members.into_iter().flatten().collect())
+        DecodedSubmission::Complete(members.into_iter().flatten().collect())
     } else {
-        Decoded::Broken(members.iter().map(Option::is_some).collect())
+        DecodedSubmission::Malformed(members.iter().map(Option::is_some).collect())
     }
 }
 
@@ -161,23 +161,24 @@ fn check_slice(
     identity: &LedgerIdentity,
     limits: &Limits,
 ) -> Vec<Result<(), Rejection>> {
-    let decoded: Vec<Decoded> = submissions.iter().map(|submission| decode(bytes, layout, submission)).collect();
+    let decoded: Vec<DecodedSubmission> =
+        submissions.iter().map(|submission| decode(bytes, layout, submission)).collect();
     let whole: Vec<&[ReceivedTransaction]> = decoded
         .iter()
         .filter_map(|submission| match submission {
-            Decoded::Whole(members) => Some(members.as_slice()),
-            Decoded::Broken(_) => None,
+            DecodedSubmission::Complete(members) => Some(members.as_slice()),
+            DecodedSubmission::Malformed(_) => None,
         })
         .collect();
     let mut checked = check_submissions(&whole, identity, limits).into_iter();
     let mut verdicts = Vec::new();
     for submission in &decoded {
         match submission {
-            Decoded::Whole(_) => {
+            DecodedSubmission::Complete(_) => {
                 let members = checked.next().expect("the check returns verdicts for every submission");
                 verdicts.extend(members.into_iter().map(|verdict| verdict.map(|_| ())));
             }
-            Decoded::Broken(decodes) => verdicts.extend(broken_verdicts(decodes)),
+            DecodedSubmission::Malformed(decodes) => verdicts.extend(broken_verdicts(decodes)),
         }
     }
     verdicts

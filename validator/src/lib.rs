@@ -18,10 +18,10 @@ pub mod announce;
 pub mod pool;
 
 pub use announce::{AnnounceStatus, Announcer};
-pub use check::{BundleVerdicts, Cores, validate_bundle};
+pub use check::{BundleVerdicts, ParallelCompute, validate_bundle};
 pub use policy_work::PolicyWork;
 pub use pool::{
-    CertificateSupply, Certified, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool, ValidatorState,
-    ValidatorStatus,
+    CertificateSupply, CertifiedBundle, PoolCapacity, PoolFault, PoolMetrics, PoolOptions, ValidatorPool,
+    ValidatorState, ValidatorStatus,
 };
 pub use service::{ServiceOptions, ValidatorService, ValidatorServiceMetrics};

@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 /// The version byte of a request that is prefixed with its ledger's identity.
 const VERSION_WITH_LEDGER: u8 = 2;
 /// Length in bytes of a request's ledger prefix: the version byte and the ledger's identity.
-const LEDGER_BYTES: usize = 35;
+const LEDGER_PREFIX_BYTES: usize = 35;
 
 /// The version of a request whose bundle uses signing policies. Older validators refuse the request, whereas they would reject its
 /// transactions as malformed.
@@ -97,7 +97,7 @@ impl ValidateRequest {
     #[must_use]
     pub fn is_for_other_ledger(body: &[u8], identity: &LedgerIdentity) -> bool {
         body.first() == Some(&VERSION_WITH_LEDGER)
-            && body.len() > LEDGER_BYTES
+            && body.len() > LEDGER_PREFIX_BYTES
             && !body.starts_with(&ledger_prefix(identity))
     }
 
@@ -106,8 +106,8 @@ impl ValidateRequest {
     /// # Errors
     /// The message has another version or is too short.
     pub fn decode(body: &Bytes) -> Result<Self, MessageFault> {
-        let names_ledger = body.first() == Some(&VERSION_WITH_LEDGER) && body.len() > LEDGER_BYTES;
-        let body = &body.slice(if names_ledger { LEDGER_BYTES } else { 0 }..);
+        let names_ledger = body.first() == Some(&VERSION_WITH_LEDGER) && body.len() > LEDGER_PREFIX_BYTES;
+        let body = &body.slice(if names_ledger { LEDGER_PREFIX_BYTES } else { 0 }..);
         let uses_policies = body.first() == Some(&VERSION_WITH_POLICIES);
         let mut header = if uses_policies { &body[1..] } else { strip_version(body)? };
         let epoch = u64::deserialize(&mut header).map_err(MessageFault::Malformed)?;
@@ -211,16 +211,16 @@ pub enum AnnouncementFault {
     OtherLedger,
     /// The signature was not made by the announced key.
     #[error("the announcement from {0} has an invalid signature")]
-    FalseSignature(Party),
+    InvalidSignature(Party),
     /// The announced key is not in the validator set, and the pool already tracks the maximum number of such keys.
     #[error("{0} is not a validator, and too many other unknown keys have announced themselves")]
-    TooManyUnknown(Party),
+    TooManyUnknownKeys(Party),
     /// The pool already tracks the maximum number of instances of this validator.
     #[error("too many instances of validator {0} have announced themselves")]
     TooManyInstances(Party),
     /// The announcement is much older than those from other instances of this validator.
     #[error("this announcement from validator {0} is too old: it was replayed, or the validator's clock is behind")]
-    Overtaken(Party),
+    Stale(Party),
 }
 
 impl Announcement {
@@ -259,7 +259,7 @@ impl Announcement {
         }
         let message = announcement.signed_message();
         let claim = SignatureClaim { signer: announcement.validator, message, signature: announcement.signature };
-        if claim.holds() { Ok(announcement) } else { Err(AnnouncementFault::FalseSignature(announcement.validator)) }
+        if claim.holds() { Ok(announcement) } else { Err(AnnouncementFault::InvalidSignature(announcement.validator)) }
     }
 
     /// The address at which the validator listens.

@@ -12,10 +12,10 @@ use ledger::{ClusterId, LogTime};
 
 /// The validation cost of an Ed25519 key, in equivalent bytes: about the size of an ordinary payment, which has one
 /// signature.
-const ED25519_BYTES: usize = 400;
+const ED25519_WEIGHT_BYTES: usize = 400;
 /// The validation cost of a P-256 key, in equivalent bytes. P-256 costs more than Ed25519 because its signatures cannot
 /// be verified in batches.
-const P256_BYTES: usize = 4 * ED25519_BYTES;
+const P256_WEIGHT_BYTES: usize = 4 * ED25519_WEIGHT_BYTES;
 
 /// The work that signing policies add to validation, expressed in bytes of ordinary transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl PolicyWork {
     fn of_extended(received: &ReceivedTransaction) -> Self {
         let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
         let keys = received.claims().map(|(_, claim)| claim.key).chain(new_policy.into_iter().flat_map(|it| it.keys()));
-        let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_BYTES } else { P256_BYTES };
+        let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_WEIGHT_BYTES } else { P256_WEIGHT_BYTES };
         // count at least 1, because a transaction that completes a recovery has format 2 but no keys
         Self(keys.map(weight).sum::<usize>().max(1))
     }

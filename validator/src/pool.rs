@@ -50,7 +50,7 @@ use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANN
 use crate::policy_work::PolicyWork;
 use call::{CallFault, EncodedRequest, VerifiedReply};
 use roster::{Instance, Probe, Roster, answered_by_another};
-use round::Round;
+use round::CertificationRound;
 
 /// Validators are sent a bundle at least this often, even if every bundle is small enough to check locally, so that a
 /// failed validator is detected before it is needed.
@@ -107,7 +107,7 @@ impl Default for PoolOptions {
 /// The result of validating a bundle: the certificates needed to sequence it, and the rejection reasons for its
 /// senders.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Certified {
+pub struct CertifiedBundle {
     /// Agreeing certificates of different validators, as many as required.
     pub certificates: Vec<Certificate>,
     /// Index and reason of every rejected transaction, ascending.
@@ -127,7 +127,7 @@ pub enum PoolFault {
     },
     /// The usable validators did not respond in time.
     #[error("{found} of {required} certificates after {waited:?}: the validators are overloaded or too slow")]
-    Late {
+    TimedOut {
         /// The number of certificates that arrived in time.
         found: usize,
         /// The number of certificates that a bundle needs.
@@ -299,13 +299,15 @@ impl ValidatorPool {
         layout: Arc<BundleLayout>,
         work: PolicyWork,
         set: &ValidatorSet,
-    ) -> Result<Certified, PoolFault> {
+    ) -> Result<CertifiedBundle, PoolFault> {
         self.observe(set);
         let weight = size(&bundle).saturating_add(work.bytes());
         let result = if self.inner.is_local(weight, set) {
             Ok(self.certify_locally(bundle, layout, weight, set.epoch).await)
         } else {
-            Round::new(Arc::clone(&self.inner), bundle, layout, set.clone(), work.uses_policies()).run().await
+            CertificationRound::new(Arc::clone(&self.inner), bundle, layout, set.clone(), work.uses_policies())
+                .run()
+                .await
         };
         let mut roster = self.inner.roster();
         match &result {
@@ -316,12 +318,18 @@ impl ValidatorPool {
     }
 
     /// Checks a bundle in process, and certifies it with this node's key.
-    async fn certify_locally(&self, bundle: Bytes, layout: Arc<BundleLayout>, weight: usize, epoch: u64) -> Certified {
+    async fn certify_locally(
+        &self,
+        bundle: Bytes,
+        layout: Arc<BundleLayout>,
+        weight: usize,
+        epoch: u64,
+    ) -> CertifiedBundle {
         let (inner, is_small) = (Arc::clone(&self.inner), weight <= SMALL_BUNDLE_BYTES);
         let certify = move || {
             let verdicts = inner.validate(&bundle, &layout, if is_small { &Inline } else { &*inner.compute });
             let certificate = verdicts.certify(layout.digest(), epoch, &inner.local_key);
-            Certified { certificates: vec![certificate], rejections: verdicts.rejections() }
+            CertifiedBundle { certificates: vec![certificate], rejections: verdicts.rejections() }
         };
         if is_small { certify() } else { offload(&*self.inner.compute, certify).await }
     }
@@ -454,7 +462,7 @@ impl PoolInner {
             Err(CallFault::OtherValidator(other)) => {
                 roster.failed(&self.options, instance, now, &answered_by_another(other), draw);
             }
-            Err(CallFault::Wrong(reason)) => roster.mark_faulty(&instance.validator, reason),
+            Err(CallFault::InvalidReply(reason)) => roster.mark_faulty(&instance.validator, reason),
         }
         drop(roster);
         self.changed.notify_waiters();
@@ -471,10 +479,10 @@ impl From<AnnouncementFault> for CallError {
         let code = match fault {
             AnnouncementFault::Message(_) | AnnouncementFault::Address => REFUSED_MALFORMED,
             AnnouncementFault::OtherLedger
-            | AnnouncementFault::FalseSignature(_)
-            | AnnouncementFault::TooManyUnknown(_)
+            | AnnouncementFault::InvalidSignature(_)
+            | AnnouncementFault::TooManyUnknownKeys(_)
             | AnnouncementFault::TooManyInstances(_)
-            | AnnouncementFault::Overtaken(_) => REFUSED_ANNOUNCEMENT,
+            | AnnouncementFault::Stale(_) => REFUSED_ANNOUNCEMENT,
         };
         Self::Refused { code, message: fault.to_string(), retry_after: None }
     }

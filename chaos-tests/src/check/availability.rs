@@ -26,7 +26,7 @@ pub enum ClientRoute {
     /// The client has the address of every node.
     Direct,
     /// The client has only the address of a TCP load balancer.
-    Balanced,
+    LoadBalanced,
 }
 
 impl ClientRoute {
@@ -37,7 +37,7 @@ impl ClientRoute {
             // Allows for several elections, plus one timed-out attempt at each node of the minority.
             Self::Direct => Duration::from_secs(10),
             // The node must also fail its readiness probe, and the client must reconnect.
-            Self::Balanced => Duration::from_secs(20),
+            Self::LoadBalanced => Duration::from_secs(20),
         };
         bound.mul_f64(rtt.div_duration_f64(DEFAULT_RTT).max(1.0))
     }
@@ -161,12 +161,13 @@ impl AvailabilityMonitor {
             begin,
             end: self.run_began.elapsed().as_secs_f64(),
             direct_stall: longest(ClientRoute::Direct),
-            balanced_stall: longest(ClientRoute::Balanced),
+            balanced_stall: longest(ClientRoute::LoadBalanced),
         }
     }
 
     fn describe_stall(&self, clients: &[ClientProgress]) -> Option<String> {
-        let routes = [(ClientRoute::Direct, "direct clients"), (ClientRoute::Balanced, "clients of the load balancer")];
+        let routes =
+            [(ClientRoute::Direct, "direct clients"), (ClientRoute::LoadBalanced, "clients of the load balancer")];
         routes.into_iter().find_map(|(route, name)| {
             let (bound, all) = (route.bound(self.rtt) + self.allowance, on_route(clients, route).count());
             let stalled = on_route(clients, route).filter(|progress| progress.stall > bound).count();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A call on a concurrent object, with its invocation and response times.
 #[derive(Debug, Clone)]
-pub struct Interval<C> {
+pub struct CallInterval<C> {
     /// When the client sent the request.
     pub invoked: Duration,
     /// When the response arrived. With `None`, the call may take effect at any time after its invocation, or never.
@@ -19,7 +19,7 @@ pub struct Interval<C> {
 }
 
 /// The sequential specification of an object.
-pub trait Object {
+pub trait SequentialSpec {
     /// The object's state.
     type State: Clone + Ord;
     /// A request together with its response.
@@ -34,11 +34,11 @@ pub trait Object {
 
 /// The result of a linearizability search.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Search {
+pub enum SearchResult {
     /// The history is linearizable. Contains a valid order of the calls, as indexes into the history.
-    Explained(Vec<usize>),
+    Linearizable(Vec<usize>),
     /// No order of the calls is consistent with all responses.
-    Impossible {
+    NotLinearizable {
         /// The longest valid sequence of calls that the search found.
         longest: Vec<usize>,
         /// The calls that were tried after `longest_prefix`, none of which can follow it.
@@ -76,7 +76,7 @@ struct SearchFrame<S> {
 
 /// Searches for an order of the calls that is consistent with all responses and respects real time. Gives up after
 /// `steps_max` steps.
-pub fn search<O: Object>(object: &O, history: &[Interval<O::Call>], steps_max: u64) -> Search {
+pub fn search<O: SequentialSpec>(object: &O, history: &[CallInterval<O::Call>], steps_max: u64) -> SearchResult {
     let mut by_time: Vec<usize> = (0..history.len()).collect();
     by_time.sort_by_key(|call| history.get(*call).map(|interval| interval.invoked));
     let wanted = history.iter().filter(|interval| interval.answered.is_some()).count();
@@ -91,7 +91,7 @@ pub fn search<O: Object>(object: &O, history: &[Interval<O::Call>], steps_max: u
     while answered < wanted {
         steps += 1;
         if steps > steps_max {
-            return Search::Undecided;
+            return SearchResult::Undecided;
         }
         let open = candidates(history, &by_time, &linearized);
         let mut next = None;
@@ -116,7 +116,7 @@ pub fn search<O: Object>(object: &O, history: &[Interval<O::Call>], steps_max: u
             longest = (path.iter().map(|step| step.call).collect(), open);
         }
         let Some(SearchFrame { call, before }) = path.pop() else {
-            return Search::Impossible { longest: longest.0, stuck: longest.1 };
+            return SearchResult::NotLinearizable { longest: longest.0, stuck: longest.1 };
         };
         state = before;
         linearized.flip(call);
@@ -124,11 +124,11 @@ pub fn search<O: Object>(object: &O, history: &[Interval<O::Call>], steps_max: u
         // continue with the next candidate after the call that failed
         from = candidates(history, &by_time, &linearized).iter().position(|other| *other == call).unwrap_or(0) + 1;
     }
-    Search::Explained(path.into_iter().map(|step| step.call).collect())
+    SearchResult::Linearizable(path.into_iter().map(|step| step.call).collect())
 }
 
 /// Returns the calls that may be linearized next: those invoked before the earliest response among the remaining calls.
-fn candidates<C>(history: &[Interval<C>], by_time: &[usize], linearized: &LinearizedSet) -> Vec<usize> {
+fn candidates<C>(history: &[CallInterval<C>], by_time: &[usize], linearized: &LinearizedSet) -> Vec<usize> {
     let mut first_answer: Option<Duration> = None;
     let mut open = Vec::new();
     for call in by_time.iter().copied().filter(|call| !linearized.contains(*call)) {

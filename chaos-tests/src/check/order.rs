@@ -9,28 +9,28 @@ use std::time::Duration;
 
 use ledger::{Limits, OutcomeRecord, Sequence, TransactionId};
 
-use super::replay::OrderReplay;
+use super::replay::LogReplay;
 use super::{CheckResults, OrderedBatch, Property};
-use crate::history::{ClientCall, Level, Operation, ReadResult, ReportedOutcome};
+use crate::history::{ClientCall, ConsistencyLevel, Operation, ReadResult, ReportedOutcome};
 
 /// Checks a log against the clients' history. `batches` must contain the complete log.
 #[must_use]
 pub fn check(batches: &[OrderedBatch], operations: &[Operation], limits: &Limits) -> CheckResults {
     let mut findings = CheckResults::default();
     // the final model is not needed, because all violations are recorded in `findings`
-    let _model = check_with_model(OrderReplay::default(), batches, operations, limits, &mut findings);
+    let _model = check_with_model(LogReplay::default(), batches, operations, limits, &mut findings);
     findings
 }
 
 /// Checks the batches that follow the state `start` against the clients' history. Returns the model's final state, or
 /// `None` if a batch contradicts the model.
 pub fn check_with_model(
-    start: OrderReplay,
+    start: LogReplay,
     batches: &[OrderedBatch],
     operations: &[Operation],
     limits: &Limits,
     findings: &mut CheckResults,
-) -> Option<OrderReplay> {
+) -> Option<LogReplay> {
     let model = replay(start, batches, operations, limits, findings)?;
     acknowledgements(&model, operations, findings);
     authority(&model, operations, findings);
@@ -53,12 +53,12 @@ type ReadsByBatch<'a> = BTreeMap<u64, Vec<(&'a Operation, &'a ReadResult)>>;
 /// Replays the batches on the model and checks the reads. Returns `None` if a batch contradicts the model, whose state
 /// would then be wrong for all later batches.
 fn replay(
-    mut model: OrderReplay,
+    mut model: LogReplay,
     batches: &[OrderedBatch],
     operations: &[Operation],
     limits: &Limits,
     findings: &mut CheckResults,
-) -> Option<OrderReplay> {
+) -> Option<LogReplay> {
     let mut reads: ReadsByBatch<'_> = BTreeMap::new();
     for operation in operations {
         if let ClientCall::Read { found: Some(found), .. } = &operation.call {
@@ -99,7 +99,7 @@ fn replay(
 }
 
 /// Compares the reads that reflect the model's current head with the model's state.
-fn check_reads(model: &OrderReplay, reads: Option<Vec<(&Operation, &ReadResult)>>, findings: &mut CheckResults) {
+fn check_reads(model: &LogReplay, reads: Option<Vec<(&Operation, &ReadResult)>>, findings: &mut CheckResults) {
     for (operation, found) in reads.into_iter().flatten() {
         let ClientCall::Read { party, level, .. } = &operation.call else { continue };
         findings.count_checks(Property::Reads, 1);
@@ -113,7 +113,7 @@ fn check_reads(model: &OrderReplay, reads: Option<Vec<(&Operation, &ReadResult)>
             );
             findings.violation(Property::Reads, what);
         }
-        if let Level::AtLeast(wanted) = level
+        if let ConsistencyLevel::AtLeast(wanted) = level
             && found.head.size < *wanted
         {
             let what =
@@ -123,7 +123,7 @@ fn check_reads(model: &OrderReplay, reads: Option<Vec<(&Operation, &ReadResult)>
     }
 }
 
-fn acknowledgements(model: &OrderReplay, operations: &[Operation], findings: &mut CheckResults) {
+fn acknowledgements(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
     let known = acknowledged(operations);
     findings.count_checks(Property::Acknowledgements, known.len());
     for (id, record) in known {
@@ -147,14 +147,14 @@ pub fn contradiction(reported: &ReportedOutcome, found: &OutcomeRecord) -> Optio
             Property::Acknowledgements,
             format!("{id} was acknowledged as {record:?}, but the log has {found:?}"),
         )),
-        ReportedOutcome::Refused(_) | ReportedOutcome::NotTaken => {
+        ReportedOutcome::Refused(_) | ReportedOutcome::NotAccepted => {
             Some((Property::Authority, format!("{id} was refused, but is in the log")))
         }
     }
 }
 
 /// Checks that no refused transaction is in the log, and that every transaction in the log was submitted by a client.
-fn authority(model: &OrderReplay, operations: &[Operation], findings: &mut CheckResults) {
+fn authority(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut submitted = 0;
     for operation in operations {
         let ClientCall::Submission { ids, answers, .. } = &operation.call else { continue };
@@ -186,7 +186,7 @@ struct OrderedOperation<'a> {
 /// Checks that the log order respects real time (invariant 8). At the same position, a transaction precedes the reads
 /// that reflect it, and those reads are mutually unordered. An operation without a response may have taken effect at
 /// any time after its invocation. Local reads may be stale, but never from the future.
-fn real_time(model: &OrderReplay, operations: &[Operation], findings: &mut CheckResults) {
+fn real_time(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut ordered: Vec<OrderedOperation<'_>> = Vec::new();
     for operation in operations {
         match &operation.call {
@@ -223,7 +223,7 @@ fn real_time(model: &OrderReplay, operations: &[Operation], findings: &mut Check
 /// Returns whether the operation must be ordered after every operation that completed before its invocation.
 fn must_be_fresh(operation: &Operation) -> bool {
     match &operation.call {
-        ClientCall::Submission { .. } | ClientCall::Read { level: Level::Linearizable, .. } => true,
-        ClientCall::Read { level: Level::Local | Level::AtLeast(_), .. } => false,
+        ClientCall::Submission { .. } | ClientCall::Read { level: ConsistencyLevel::Linearizable, .. } => true,
+        ClientCall::Read { level: ConsistencyLevel::Local | ConsistencyLevel::AtLeast(_), .. } => false,
     }
 }

@@ -15,13 +15,13 @@ use proto::ProblemKind;
 use proto::convert::Decision;
 
 use super::{CheckResults, OrderedBatch, Property};
-use crate::history::policies::{Attempt, PolicyHistory, PolicyRead};
+use crate::history::policies::{PolicyHistory, PolicyRead, SubmissionAttempt};
 use crate::history::{ClientCall, Operation, ReportedOutcome};
 pub use model::PolicyModel;
 pub(super) use model::has_valid_signatures;
 
 /// The client id under which the policy workload's operations are recorded.
-const CLIENT: u64 = 4_000;
+const WORKLOAD_CLIENT_ID: u64 = 4_000;
 
 /// Compares the history with the log, whose batches may omit unrelated transactions. Returns one operation for each transaction
 /// that was sequenced or acknowledged, for [`super::order`].
@@ -57,7 +57,7 @@ struct PolicyLog<'a> {
 }
 
 impl PolicyLog<'_> {
-    fn check_attempt(&self, attempt: &Attempt, findings: &mut CheckResults) {
+    fn check_attempt(&self, attempt: &SubmissionAttempt, findings: &mut CheckResults) {
         let members = || attempt.members.iter().map(|(member, _)| member);
         let signers: BTreeSet<&Party> = members().flat_map(|member| &member.transaction().body.signers).collect();
         // The ledger evaluated the request either at the log position that the client already knew, or after a policy
@@ -70,7 +70,7 @@ impl PolicyLog<'_> {
             .map(|at| is_signed && members().all(|member| self.model.check_signers(member, at).is_ok()))
             .collect();
 
-        findings.count_checks(Property::TrueAnswers, attempt.members.len());
+        findings.count_checks(Property::CorrectResponses, attempt.members.len());
         for (member, decision) in &attempt.members {
             let (id, logged) = (member.id(), self.transactions.get(&member.id()).map(|(logged, _)| *logged));
             let is_refused = match decision {
@@ -88,15 +88,17 @@ impl PolicyLog<'_> {
                     let is_signed_again = |logged| signers.len() == 1 && policy_of(logged) > policy_of(member);
                     if is_signed && logged.is_some_and(|logged| !is_signed_again(logged)) {
                         let what = format!("{id} got a definite rejection, but is in the log. The rejection: {reason}");
-                        findings.violation(Property::TrueAnswers, what);
+                        findings.violation(Property::CorrectResponses, what);
                     }
                     true
                 }
                 Decision::Unknown(problem) => problem.kind == ProblemKind::Forbidden,
             };
             if is_refused && member.policy_change().is_none() && !authorised.contains(&false) {
-                findings
-                    .violation(Property::TrueAnswers, format!("{id} was authorised, but was refused: {decision:?}"));
+                findings.violation(
+                    Property::CorrectResponses,
+                    format!("{id} was authorised, but was refused: {decision:?}"),
+                );
             }
         }
     }
@@ -154,20 +156,22 @@ impl PolicyLog<'_> {
         let events = self.transactions.values().flat_map(|(received, record)| record.events(received));
         for event in events.filter(|event| event.kind != EventKind::Issued) {
             let (id, reference) = (event.transaction, event.references.first().map(|(_, it)| it.as_str().to_owned()));
-            findings.count_checks(Property::Once, 1);
+            findings.count_checks(Property::AtMostOnce, 1);
             let requested = reference.filter(|reference| history.settlements.contains_key(reference));
             if requested.is_none_or(|reference| settled.insert(reference, id).is_some()) {
-                findings.violation(Property::Once, format!("{id} moves funds without a new, requested reference"));
+                findings
+                    .violation(Property::AtMostOnce, format!("{id} moves funds without a new, requested reference"));
             }
         }
         for (reference, reported) in &history.settlements {
             if let Some(id) = reported.filter(|id| settled.get(reference) != Some(id)) {
                 let what = format!("the SDK reported that {id} settled {reference}, but it did not");
-                findings.violation(Property::TrueAnswers, what);
+                findings.violation(Property::CorrectResponses, what);
             }
         }
         for error in &history.failed_payments {
-            findings.violation(Property::TrueAnswers, format!("a funded payment with current keys failed: {error}"));
+            findings
+                .violation(Property::CorrectResponses, format!("a funded payment with current keys failed: {error}"));
         }
     }
 
@@ -186,7 +190,7 @@ impl PolicyLog<'_> {
             if let Some(bytes) = logged.or_else(|| answered.and(sent.copies.first().cloned())) {
                 let answers = vec![record.map(ReportedOutcome::Sequenced)];
                 let call = ClientCall::Submission { members: vec![bytes], ids: vec![*id], answers };
-                operations.push(Operation { client: CLIENT, invoked: sent.first_sent, answered, call });
+                operations.push(Operation { client: WORKLOAD_CLIENT_ID, invoked: sent.first_sent, answered, call });
             }
         }
         operations

@@ -13,9 +13,9 @@ use crate::impairments::{FlowProperties, Impairments, NodeProperties};
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
 /// The slowest rate at which a leader waits for a transfer to finish, even if a majority has faster links.
 const AWAITED_BYTES_PER_SECOND_MIN: u32 = 16_000;
-const DELAY_MAX: Duration = Duration::from_millis(50);
+const LINK_DELAY_MAX: Duration = Duration::from_millis(50);
 const LOSS_PER_MILLE_MAX: u32 = 10;
-const SYNC_MAX: Duration = Duration::from_secs(1);
+const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// The longest process pause with which a node still counts as working: 70 % of the election timeout.
 const PAUSE_MAX: Duration = Duration::from_millis(455);
 /// An election and the first commit take seven syncs in sequence, and a fault may need two elections.
@@ -86,12 +86,12 @@ impl RequiredProgress {
 }
 
 fn is_working_node(node: NodeProperties) -> bool {
-    !node.is_down && node.sync <= SYNC_MAX && node.pause <= PAUSE_MAX
+    !node.is_down && node.sync <= SYNC_TIME_MAX && node.pause <= PAUSE_MAX
 }
 
 fn is_working_flow(flow: FlowProperties) -> bool {
     flow.passes(usize::MAX)
         && flow.bytes_per_second.is_none_or(|rate| rate >= BYTES_PER_SECOND_MIN)
-        && flow.delay <= DELAY_MAX
+        && flow.delay <= LINK_DELAY_MAX
         && flow.loss_per_mille <= LOSS_PER_MILLE_MAX
 }

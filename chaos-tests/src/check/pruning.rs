@@ -12,7 +12,7 @@ use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, Sequence};
 use state::{BatchRecord, LedgerState};
-use testing::model::{Model, Retained};
+use testing::model::{Model, RetentionBounds};
 
 /// Checks that a replica serves every batch that the required provers may need: the unattested batches, and one retention period
 /// before them. `batches` is the whole log, including its pruned part.
@@ -97,10 +97,10 @@ impl PruningBounds {
         records: impl Iterator<Item = &'a OutcomeRecord>,
         now: LogTime,
         model: &Model,
-    ) -> Retained {
+    ) -> RetentionBounds {
         let (heads_from, outputs_from) = self.first_within(self.history_ms, now);
         let (_, references_from) = self.first_within(self.history_ms.max(self.references_ms), now);
-        let mut retained = Retained { references_from, ..Retained::default() };
+        let mut retained = RetentionBounds { references_from, ..RetentionBounds::default() };
         for record in records {
             let RecordedOutcome::Rejected(reason) = &record.outcome else { continue };
             if let Rejection::HeadUnknown { .. } = reason {

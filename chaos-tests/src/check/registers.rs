@@ -11,12 +11,12 @@ use ledger::{
     transaction::ReceivedTransaction,
 };
 
-use super::linearizability::{Interval, Object, Search, search};
+use super::linearizability::{CallInterval, SearchResult, SequentialSpec, search};
 use super::{CheckResults, Property};
-use crate::history::{ClientCall, Level, Operation, ReportedOutcome};
+use crate::history::{ClientCall, ConsistencyLevel, Operation, ReportedOutcome};
 
 /// Number of steps after which the search for one register gives up: a few seconds.
-const STEPS_MAX: u64 = 2_000_000;
+const SEARCH_STEPS_MAX: u64 = 2_000_000;
 
 /// A call on a register.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum RegisterCall {
 #[derive(Debug)]
 pub struct Register;
 
-impl Object for Register {
+impl SequentialSpec for Register {
     type State = Option<OutputId>;
     type Call = RegisterCall;
 
@@ -69,12 +69,15 @@ impl Object for Register {
 
 /// The calls on each of these parties' registers.
 #[must_use]
-pub fn histories(operations: &[Operation], parties: &BTreeSet<Party>) -> BTreeMap<Party, Vec<Interval<RegisterCall>>> {
-    let mut histories: BTreeMap<Party, Vec<Interval<RegisterCall>>> = BTreeMap::new();
+pub fn histories(
+    operations: &[Operation],
+    parties: &BTreeSet<Party>,
+) -> BTreeMap<Party, Vec<CallInterval<RegisterCall>>> {
+    let mut histories: BTreeMap<Party, Vec<CallInterval<RegisterCall>>> = BTreeMap::new();
     for operation in operations {
         if let Some((party, call)) = register_call(operation, parties) {
             let Operation { invoked, answered, .. } = *operation;
-            histories.entry(party).or_default().push(Interval { invoked, answered, call });
+            histories.entry(party).or_default().push(CallInterval { invoked, answered, call });
         }
     }
     histories
@@ -87,7 +90,9 @@ pub(super) fn register_call(operation: &Operation, parties: &BTreeSet<Party>) ->
             ([bytes], [answer]) => write(bytes, answer.as_ref(), parties),
             _ => None,
         },
-        ClientCall::Read { party, level: Level::Linearizable, found: Some(found) } if parties.contains(party) => {
+        ClientCall::Read { party, level: ConsistencyLevel::Linearizable, found: Some(found) }
+            if parties.contains(party) =>
+        {
             Some((*party, RegisterCall::Read(found.outputs.first().copied())))
         }
         ClientCall::Read { .. } => None,
@@ -100,7 +105,7 @@ fn write(bytes: &[u8], answer: Option<&ReportedOutcome>, parties: &BTreeSet<Part
     let transaction = ReceivedTransaction::decode(bytes).ok()?.into_transaction();
     let happened = match answer {
         None => None,
-        Some(ReportedOutcome::NotTaken | ReportedOutcome::Refused(_)) => return None,
+        Some(ReportedOutcome::NotAccepted | ReportedOutcome::Refused(_)) => return None,
         Some(ReportedOutcome::Sequenced(record)) => match &record.outcome {
             RecordedOutcome::Committed { .. } => Some(true),
             RecordedOutcome::Rejected(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. }) => Some(false),
@@ -138,9 +143,9 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
     let mut findings = CheckResults::default();
     for (party, history) in histories(operations, parties) {
         findings.count_checks(Property::Registers, history.len());
-        match search(&Register, &history, STEPS_MAX) {
-            Search::Explained(_) => {}
-            Search::Impossible { longest, stuck } => {
+        match search(&Register, &history, SEARCH_STEPS_MAX) {
+            SearchResult::Linearizable(_) => {}
+            SearchResult::NotLinearizable { longest, stuck } => {
                 let at: Vec<_> = stuck.iter().filter_map(|call| history.get(*call)).take(4).map(described).collect();
                 let what = format!(
                     "the {} calls on {party:?} are not linearizable; after {} of them, none of these calls can \
@@ -151,7 +156,7 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
                 );
                 findings.violation(Property::Registers, what);
             }
-            Search::Undecided => {
+            SearchResult::Undecided => {
                 let what =
                     format!("the {} calls on {party:?} overlap too much to decide linearizability", history.len());
                 findings.undecided(Property::Registers, what);
@@ -161,7 +166,7 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
     findings
 }
 
-fn described(interval: &Interval<RegisterCall>) -> String {
+fn described(interval: &CallInterval<RegisterCall>) -> String {
     let call = match &interval.call {
         RegisterCall::Create { to } => format!("the creation of {to}"),
         RegisterCall::Replace { from, happened: Some(false), .. } => format!("the rejected spend of {from}"),

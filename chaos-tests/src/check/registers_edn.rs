@@ -17,7 +17,7 @@ use ledger::{OutputId, Party};
 
 use super::registers::{RegisterCall, register_call};
 use crate::history::Operation;
-use crate::history::export::{JepsenType, Processes};
+use crate::history::export::{JepsenProcesses, JepsenType};
 
 /// A call on a register, with its values as numbers.
 struct NumberedCall {
@@ -83,7 +83,7 @@ pub fn to_registers_edn(operations: &[Operation], parties: &BTreeSet<Party>) -> 
     }
     // at equal times the invocation sorts first, so that these calls count as concurrent
     events.sort_by_key(|(time, kind, number, _)| (*time, *kind, *number));
-    let mut processes = Processes::default();
+    let mut processes = JepsenProcesses::default();
     let mut text = String::new();
     for (index, (time, kind, number, call)) in events.into_iter().enumerate() {
         let process = processes.of(kind, number, call.client);

@@ -22,7 +22,7 @@ use super::{OrderedBatch, Property, PropertyViolation};
 
 /// The state of the reference model after replaying a prefix of the log.
 #[derive(Debug)]
-pub struct OrderReplay {
+pub struct LogReplay {
     model: Model,
     policies: PolicyModel,
     /// The unspent outputs of each holder.
@@ -41,7 +41,7 @@ pub struct OrderReplay {
 
 type RecordedTransaction<'a> = (&'a ReceivedTransaction, &'a OutcomeRecord);
 
-impl Default for OrderReplay {
+impl Default for LogReplay {
     fn default() -> Self {
         Self {
             model: Model::new(Protocol::default()),
@@ -58,7 +58,7 @@ impl Default for OrderReplay {
     }
 }
 
-impl OrderReplay {
+impl LogReplay {
     /// A partial replay, which starts after this head. Its batches may omit unrelated transactions, so it recomputes neither
     /// Merkle roots nor UTXO digests.
     #[must_use]
@@ -104,8 +104,8 @@ impl OrderReplay {
     /// Returns the party's unspent outputs.
     #[must_use]
     pub fn held_by(&self, party: &Party) -> &BTreeSet<OutputId> {
-        static NONE: BTreeSet<OutputId> = BTreeSet::new();
-        self.held.get(party).unwrap_or(&NONE)
+        static EMPTY: BTreeSet<OutputId> = BTreeSet::new();
+        self.held.get(party).unwrap_or(&EMPTY)
     }
 
     /// Every party that ever held an output.

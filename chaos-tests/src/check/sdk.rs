@@ -15,7 +15,7 @@ use super::{CheckResults, Property};
 use crate::history::sdk::{SdkCall, SdkState};
 pub use log::{LoggedEvent, SettlementLog};
 use model::SettlementModel;
-pub(crate) use results::OFFER_EXPIRED;
+pub(crate) use results::OFFER_EXPIRED_CODE;
 
 /// The minimum number of settlements in a run with real processes. The workload's setup and teardown account for six.
 const SETTLEMENTS_MIN: usize = 20;

@@ -82,14 +82,14 @@ fn completion(operation: &Operation) -> JepsenType {
 
 /// Assigns process numbers: a client keeps its process until the outcome of one of its calls stays unknown.
 #[derive(Default)]
-pub(crate) struct Processes {
+pub(crate) struct JepsenProcesses {
     /// The process that made each open call, by the index of the call.
     of_call: BTreeMap<usize, u64>,
     free: BTreeMap<u64, Vec<u64>>,
     next: u64,
 }
 
-impl Processes {
+impl JepsenProcesses {
     /// Returns the Jepsen process number for an event of the given kind, call index and client. Must be called for
     /// every event, in order.
     pub(crate) fn of(&mut self, kind: JepsenType, call: usize, client: u64) -> u64 {
@@ -121,7 +121,7 @@ fn function(operation: &Operation) -> &'static str {
 fn outcome(reported: Option<&ReportedOutcome>) -> (String, Option<u64>) {
     match reported {
         None => ("unknown".to_owned(), None),
-        Some(ReportedOutcome::NotTaken) => ("not-taken".to_owned(), None),
+        Some(ReportedOutcome::NotAccepted) => ("not-taken".to_owned(), None),
         Some(ReportedOutcome::Refused(reason)) => (format!("refused-{}", reason.code()), None),
         Some(ReportedOutcome::Sequenced(record)) => {
             let place = Some(record.sequence.get());
@@ -160,7 +160,7 @@ fn value(event: &JepsenEvent<'_>) -> Value {
 }
 
 fn lines(operations: &[Operation], line: impl Fn(usize, &JepsenEvent<'_>, u64, &Value) -> String) -> String {
-    let mut processes = Processes::default();
+    let mut processes = JepsenProcesses::default();
     let mut text = String::new();
     for (index, event) in events(operations).iter().enumerate() {
         let process = processes.of(event.kind, event.call, event.operation.client);

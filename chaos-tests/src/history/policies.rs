@@ -17,7 +17,7 @@ use proto::convert::Decision;
 pub(crate) struct PolicyHistory {
     pub(crate) transactions: BTreeMap<TransactionId, SentTransaction>,
     /// The submissions that were sent without the SDK, and got a response.
-    pub(crate) attempts: Vec<Attempt>,
+    pub(crate) attempts: Vec<SubmissionAttempt>,
     pub(crate) reads: Vec<PolicyRead>,
     /// The transaction that the SDK has reported for each reference, once it has reported one.
     pub(crate) settlements: BTreeMap<String, Option<TransactionId>>,
@@ -36,7 +36,7 @@ pub(crate) struct SentTransaction {
 
 /// One node's response to one transaction or atomic group.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct SubmissionAttempt {
     pub(crate) members: Vec<(ReceivedTransaction, Decision)>,
     /// The largest log size that a client had seen before the request.
     pub(crate) known_size: Sequence,

@@ -20,22 +20,22 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::check::availability::MonitoredClient;
 use crate::check::coverage::CommitActivity;
 use crate::check::{CheckResults, Property};
-use crate::history::{ClientCall, Journal, Level, ReadResult, ReportedOutcome, Ticket};
+use crate::history::{ClientCall, ConsistencyLevel, Journal, OperationId, ReadResult, ReportedOutcome};
 use crate::recording::SubmissionJournal;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::workload::{TradeKind, WorkloadMarket, decoded, signed};
 
 /// Deadline of a client's call.
-pub(super) const DEADLINE: Duration = Duration::from_secs(8);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of outputs in a read.
-const PAGE: u32 = 500;
+const READ_PAGE_SIZE: u32 = 500;
 /// The interval between probe transactions, which are sent without waiting for earlier responses. It sets the precision
 /// with which recovery is measured.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of probe transactions in flight.
-const PROBES_MAX: usize = 400;
+const PROBES_IN_FLIGHT_MAX: usize = 400;
 /// The client id under which the journal records the submissions of all contention strategies.
-const STRATEGIES: u64 = 2_000;
+const STRATEGIES_CLIENT_ID: u64 = 2_000;
 /// How long to wait at the end of a run for every outcome to become known.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -88,7 +88,7 @@ impl ClientWorkload {
 pub(super) struct ClientContext {
     began: Instant,
     pub(super) market: WorkloadMarket,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     kinds: Vec<TradeKind>,
     /// The limit on the average number of calls per second, if any.
     rate_max: Option<u32>,
@@ -99,10 +99,10 @@ pub(super) struct ClientContext {
     /// Whether the background submissions of strategies are blocked.
     is_closed: Mutex<bool>,
     /// Submissions that their client abandoned before the response arrived.
-    abandoned: Mutex<Vec<(Ticket, Vec<SignedTransaction>)>>,
+    abandoned: Mutex<Vec<(OperationId, Vec<SignedTransaction>)>>,
     /// The strategies' submissions, keyed by the id of their first transaction, so that a retry maps to the same
     /// journal entry.
-    by_strategies: Mutex<BTreeMap<TransactionId, Ticket>>,
+    by_strategies: Mutex<BTreeMap<TransactionId, OperationId>>,
     findings: Mutex<CheckResults>,
     newest_committed: Mutex<Duration>,
     activity: Mutex<CommitActivity>,
@@ -114,7 +114,7 @@ impl SubmissionJournal for ClientContext {
     fn sent(&self, members: &[Bytes]) {
         let members = decoded(members);
         if let Some(first) = members.first() {
-            lock(&self.by_strategies).entry(first.id()).or_insert_with(|| self.begin(STRATEGIES, &members));
+            lock(&self.by_strategies).entry(first.id()).or_insert_with(|| self.begin(STRATEGIES_CLIENT_ID, &members));
         }
     }
 
@@ -146,7 +146,7 @@ impl ClientContext {
     pub(super) fn new(
         began: Instant,
         market: &WorkloadMarket,
-        dice: &Dice,
+        dice: &SeededRng,
         workloads: &[ClientWorkload],
         rate_max: Option<u32>,
     ) -> Arc<Self> {
@@ -265,7 +265,7 @@ impl ClientContext {
         lock(&self.findings).violation(property, what);
     }
 
-    fn begin(&self, client: u64, members: &[SignedTransaction]) -> Ticket {
+    fn begin(&self, client: u64, members: &[SignedTransaction]) -> OperationId {
         let ids: Vec<TransactionId> = members.iter().map(SignedTransaction::id).collect();
         lock(&self.submitted).extend(&ids);
         let bytes: Vec<Bytes> = members.iter().map(|member| member.bytes().clone()).collect();
@@ -274,13 +274,13 @@ impl ClientContext {
     }
 
     /// Records a submission's outcomes in the journal. Returns `true` if every outcome is now known.
-    fn learn(&self, ticket: Ticket, outcomes: &[Outcome], was_abandoned: bool) -> bool {
+    fn learn(&self, ticket: OperationId, outcomes: &[Outcome], was_abandoned: bool) -> bool {
         let reported: Vec<Option<ReportedOutcome>> =
             outcomes.iter().map(|outcome| ReportedOutcome::of_outcome(outcome, was_abandoned)).collect();
         self.learn_reported(ticket, &reported)
     }
 
-    fn learn_reported(&self, ticket: Ticket, reported: &[Option<ReportedOutcome>]) -> bool {
+    fn learn_reported(&self, ticket: OperationId, reported: &[Option<ReportedOutcome>]) -> bool {
         let mut journal = lock(&self.journal);
         if self.ignores_answers.load(Ordering::Relaxed) {
             return false;
@@ -303,7 +303,7 @@ impl ClientContext {
         })
     }
 
-    fn abandon(&self, ticket: Ticket, members: Vec<SignedTransaction>) {
+    fn abandon(&self, ticket: OperationId, members: Vec<SignedTransaction>) {
         lock(&self.abandoned).push((ticket, members));
     }
 
@@ -353,7 +353,7 @@ impl ClientContext {
 
 /// Creates a client for all nodes in `access`. The first node that it contacts is chosen at random.
 pub(super) fn connect(access: &Access) -> anyhow::Result<Client> {
-    Ok(access.client().deadline(DEADLINE).connect()?)
+    Ok(access.client().deadline(CALL_TIMEOUT).connect()?)
 }
 
 /// Runs one closed-loop client, which waits for each response, until the run stops.
@@ -381,7 +381,7 @@ async fn submit(context: &ClientContext, number: u64, client: &Client, members: 
     let ticket = context.begin(number, &signed);
     // 3% of submissions get a short time limit, so that the client may abandon them before the response arrives
     let time_limit =
-        if context.dice.chance(30) { Duration::from_millis(context.dice.between(0..=40)) } else { DEADLINE * 4 };
+        if context.dice.chance(30) { Duration::from_millis(context.dice.between(0..=40)) } else { CALL_TIMEOUT * 4 };
     let Ok(outcomes) = timeout(time_limit, client.submit_group(&signed)).await else {
         return context.abandon(ticket, signed);
     };
@@ -408,15 +408,15 @@ async fn resubmit(context: &ClientContext, client: &Client) {
 async fn read(context: &ClientContext, number: u64, client: &Client) {
     let party = context.market.some_holder();
     let (level, consistency) = match context.dice.between(0..=9) {
-        0 => (Level::Local, Consistency::Local),
+        0 => (ConsistencyLevel::Local, Consistency::Local),
         1 => {
             let size = context.market.seen_size();
-            (Level::AtLeast(size), Consistency::AtLeast(size))
+            (ConsistencyLevel::AtLeast(size), Consistency::AtLeast(size))
         }
-        _ => (Level::Linearizable, Consistency::Linearizable),
+        _ => (ConsistencyLevel::Linearizable, Consistency::Linearizable),
     };
     let ticket = lock(&context.journal).invoke(number, context.now(), ClientCall::Read { party, level, found: None });
-    let Ok(held) = client.holdings(&party, None, PAGE, consistency).await else { return };
+    let Ok(held) = client.holdings(&party, None, READ_PAGE_SIZE, consistency).await else { return };
     context.market.see(&held.head);
     let outputs = held.outputs.iter().map(|output| output.id).collect();
     let found = ReadResult { head: held.head, outputs, complete: held.next.is_none() };
@@ -429,7 +429,7 @@ async fn read(context: &ClientContext, number: u64, client: &Client) {
 /// Submits transactions continuously without waiting for responses. The first commit after a fault shows when the
 /// cluster recovered.
 pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec<(Client, Option<MonitoredClient>)>) {
-    let permits = Arc::new(Semaphore::new(PROBES_MAX));
+    let permits = Arc::new(Semaphore::new(PROBES_IN_FLIGHT_MAX));
     for (client, monitored) in clients.iter().cycle() {
         if context.is_stopped() {
             break;
@@ -450,7 +450,7 @@ pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec
         }));
     }
     // wait until all calls have ended; `resolve_unknown` retries those with an unknown outcome
-    drop(permits.acquire_many(u32::try_from(PROBES_MAX).unwrap_or(u32::MAX)).await);
+    drop(permits.acquire_many(u32::try_from(PROBES_IN_FLIGHT_MAX).unwrap_or(u32::MAX)).await);
 }
 
 /// Polls the ledger's head until the run stops, and checks that each head extends the previous one.

@@ -27,11 +27,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to return its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long a membership change may take.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The slowest expected rate at which a new node receives the ledger, in bytes per second, with faults and load on the
 /// same machine.
-const COPY_BYTES_PER_SECOND_MIN: u64 = 5 * 1024 * 1024;
-pub(super) const CLUSTER: &str = "chaos";
+const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 5 * 1024 * 1024;
+pub(super) const CLUSTER_NAME: &str = "chaos";
 /// The nodes' log size limit. It is small, so that the log is compacted early and nodes that were down need a snapshot.
 const LOG_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
@@ -169,7 +169,7 @@ impl LiveCluster {
         let arguments = command(
             "validator",
             &[
-                ("--cluster", CLUSTER.to_owned()),
+                ("--cluster", CLUSTER_NAME.to_owned()),
                 ("--key-file", key_file.display().to_string()),
                 ("--listen", grpc.to_string()),
                 ("--http-listen", http.to_string()),
@@ -192,7 +192,7 @@ impl LiveCluster {
         let arguments = command(
             "prover",
             &[
-                ("--cluster", CLUSTER.to_owned()),
+                ("--cluster", CLUSTER_NAME.to_owned()),
                 ("--key-file", key_file.display().to_string()),
                 ("--data-dir", directory.display().to_string()),
                 ("--http-listen", "127.0.0.1:0".to_owned()),
@@ -261,7 +261,7 @@ impl LiveCluster {
             .collect();
         let Some(node) = self.nodes.get_mut(position) else { return Ok(()) };
         let mut options = vec![
-            ("--cluster", CLUSTER.to_owned()),
+            ("--cluster", CLUSTER_NAME.to_owned()),
             ("--id", node.id.to_string()),
             ("--data-dir", node.disk.data().display().to_string()),
             ("--listen", node.grpc.to_string()),
@@ -405,7 +405,7 @@ impl LiveCluster {
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
-        self.on_leader_within(CHANGE_TIMEOUT, ask).await
+        self.on_leader_within(MEMBERSHIP_CHANGE_TIMEOUT, ask).await
     }
 
     async fn on_leader_within<T, F>(
@@ -421,7 +421,7 @@ impl LiveCluster {
             let mut reason = "there is no leader".to_owned();
             if let Some(position) = self.leader().await {
                 let admin = AdminClient::new(channel(self.nodes[position].grpc)?);
-                match timeout(CHANGE_TIMEOUT, ask(admin)).await {
+                match timeout(MEMBERSHIP_CHANGE_TIMEOUT, ask(admin)).await {
                     Ok(Ok(done)) => return Ok(done.into_inner()),
                     Ok(Err(status)) => reason = status.message().to_owned(),
                     Err(elapsed) => reason = elapsed.to_string(),
@@ -437,7 +437,7 @@ impl LiveCluster {
     /// How long a node may take to receive the whole ledger, which grows during the run.
     pub(super) async fn copy_timeout(&self) -> Duration {
         let bytes = self.statuses().await.into_iter().flatten().map(|status| status.ledger_bytes).max();
-        Duration::from_secs(bytes.unwrap_or_default() / COPY_BYTES_PER_SECOND_MIN)
+        Duration::from_secs(bytes.unwrap_or_default() / TRANSFER_BYTES_PER_SECOND_MIN)
     }
 
     /// Waits until a node is ready and knows a leader.
@@ -472,7 +472,7 @@ impl LiveCluster {
         self.on_leader(learner).await.context("adding a learner")?;
         let promote =
             |mut admin: AdminClient<Channel>| async move { admin.promote(wire::NodeRequest { node: id }).await };
-        let time_limit = CHANGE_TIMEOUT + self.copy_timeout().await;
+        let time_limit = MEMBERSHIP_CHANGE_TIMEOUT + self.copy_timeout().await;
         self.on_leader_within(time_limit, promote).await.context("promoting a learner")?;
         Ok(())
     }

@@ -26,21 +26,21 @@ use seams::{Clock, OsEntropy, SystemClock, next_u64};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::clients::{ClientContext, ClientWorkload, DEADLINE};
-use super::read_back::{self, ReportedBatch, ReportedOrder};
+use super::clients::{CALL_TIMEOUT, ClientContext, ClientWorkload};
+use super::read_back::{self, ReportedBatch, ReportedLog};
 use super::watch::StatusWatcher;
 use super::workloads::{RunningWorkloads, write_histories};
 use super::{LiveFault, ProgressLog, name};
 use crate::check::{CheckResults, Property, attestations, registers};
 use crate::history::Journal;
 use crate::report::{LiveReport, RunSettings};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::workload::WorkloadMarket;
 use follower::LogFollower;
-use preflight::ClusterStart;
+use preflight::InitialClusterState;
 
 /// Time between two attempts to reach a node.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum timeout of the final steps on a responsive cluster, even if `wait` is shorter.
@@ -89,7 +89,7 @@ pub async fn check_deployment(
 struct DeploymentCheck<'a> {
     options: &'a DeploymentOptions,
     progress: ProgressLog<'a>,
-    start: ClusterStart,
+    start: InitialClusterState,
     context: Arc<ClientContext>,
     followers: Vec<Arc<LogFollower>>,
     following: JoinSet<()>,
@@ -98,9 +98,9 @@ struct DeploymentCheck<'a> {
 }
 
 impl<'a> DeploymentCheck<'a> {
-    fn new(options: &'a DeploymentOptions, start: ClusterStart, progress: ProgressLog<'a>) -> Self {
+    fn new(options: &'a DeploymentOptions, start: InitialClusterState, progress: ProgressLog<'a>) -> Self {
         // The keys come from this seed, and must differ from those of every earlier check.
-        let dice = Dice::new(next_u64(&OsEntropy));
+        let dice = SeededRng::new(next_u64(&OsEntropy));
         let market =
             WorkloadMarket::new(&dice, Arc::new(SystemClock), start.identity).joining(&start.head, &start.settings);
         let context = ClientContext::new(Instant::now(), &market, &dice, &options.workloads, Some(options.rate));
@@ -239,7 +239,7 @@ impl<'a> DeploymentCheck<'a> {
         complete: &[String],
         journal: &Journal,
         workloads: Option<&RunningWorkloads>,
-    ) -> anyhow::Result<ReportedOrder> {
+    ) -> anyhow::Result<ReportedLog> {
         (self.progress)("checking the history");
         let copied: Vec<_> =
             self.followers.iter().map(|follower| (follower.address.clone(), follower.take())).collect();
@@ -344,7 +344,7 @@ impl<'a> DeploymentCheck<'a> {
 
 /// A client that reports unreachable nodes quickly, so that [`retry`] can show progress.
 fn connect(access: &Access) -> anyhow::Result<Client> {
-    Ok(access.client().deadline(DEADLINE).contact(Duration::from_secs(1)).connect()?)
+    Ok(access.client().deadline(CALL_TIMEOUT).contact(Duration::from_secs(1)).connect()?)
 }
 
 /// Repeats an attempt until it succeeds, fails permanently, or `wait` has passed. Prints why it waits.
@@ -373,6 +373,6 @@ async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
             ));
             next_message = began.elapsed() + PROGRESS_INTERVAL;
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

@@ -10,20 +10,20 @@ use std::process::Command;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Size of a node's file system; its image is sparse.
 const IMAGE_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 /// Extension of an image's file name; the runner's pid comes before it.
-const IMAGE: &str = "image";
+const IMAGE_EXTENSION: &str = "image";
 /// The file system's block size, which is the smallest allocation used to fill a disk.
 const BLOCK_BYTES: u64 = 4096;
 /// Directory of the log's segments in a node's data directory.
-const LOG: &str = "log";
+const LOG_DIRECTORY: &str = "log";
 /// A Python script that shuts a mounted file system down as a power cut would, losing unsynced data
 /// (`EXT4_IOC_SHUTDOWN` without flushing the journal). Neither the standard library nor the system's tools offer this
 /// call.
-const SHUTDOWN: &str = "import fcntl, os, struct, sys
+const POWER_CUT_SCRIPT: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 
 /// A node's disk.
@@ -48,7 +48,7 @@ pub(super) fn mounted() -> Vec<(PathBuf, u32)> {
     let runner = |source: &str| {
         let device = Path::new(source).file_name()?.to_str()?;
         let image = fs::read_to_string(format!("/sys/block/{device}/loop/backing_file")).ok()?;
-        let (_, pid) = image.trim_end().strip_suffix(IMAGE)?.strip_suffix('.')?.rsplit_once('.')?;
+        let (_, pid) = image.trim_end().strip_suffix(IMAGE_EXTENSION)?.strip_suffix('.')?.rsplit_once('.')?;
         pid.parse::<u32>().ok()
     };
     mounts.into_iter().flatten().filter_map(|mount| Some((mount.mount_point, runner(&mount.mount_source?)?))).collect()
@@ -95,7 +95,7 @@ impl LiveDisk {
     /// Creates and mounts a dedicated file system, backed by an image file next to the mount point.
     pub(super) fn with_file_system(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
-        let image = root.with_extension(format!("{}.{IMAGE}", std::process::id()));
+        let image = root.with_extension(format!("{}.{IMAGE_EXTENSION}", std::process::id()));
         File::create(&image)?.set_len(IMAGE_BYTES)?;
         // the nodes run as root, so reserve no blocks for root; otherwise they could still write to a full disk
         let options = ["-q", "-F", "-m", "0"].map(OsStr::new);
@@ -136,7 +136,7 @@ impl LiveDisk {
 
     /// Cuts the power: every later call fails, and data that was not synced is lost.
     pub(super) fn cut_power(&self) -> io::Result<()> {
-        run("python3", &["-c".as_ref(), SHUTDOWN.as_ref(), self.root.as_os_str()])
+        run("python3", &["-c".as_ref(), POWER_CUT_SCRIPT.as_ref(), self.root.as_os_str()])
     }
 
     /// Restores the power after a cut. No process may use the disk.
@@ -190,11 +190,11 @@ impl LiveDisk {
     /// Flips a random bit in either the log or the tables, with equal probability. Chooses only non-zero bytes, because
     /// preallocated space is zero. Returns the location, or `None` if there is no such byte. No process may be using
     /// the disk.
-    pub(super) fn flip_bit(&self, dice: &Dice) -> io::Result<Option<Flipped>> {
+    pub(super) fn flip_bit(&self, dice: &SeededRng) -> io::Result<Option<FlippedBit>> {
         let root = self.data();
         let filled = files(&root)?.into_iter().filter(|file| fs::metadata(file).is_ok_and(|found| found.len() > 0));
         let (in_log, elsewhere): (Vec<PathBuf>, Vec<PathBuf>) =
-            filled.partition(|file| file.starts_with(root.join(LOG)) && !file.ends_with("INTEGRITY"));
+            filled.partition(|file| file.starts_with(root.join(LOG_DIRECTORY)) && !file.ends_with("INTEGRITY"));
         let of_log = dice.chance(500);
         let Some(file) = dice.pick(if of_log { &in_log } else { &elsewhere }) else { return Ok(None) };
         let mut content = fs::read(file)?;
@@ -205,12 +205,12 @@ impl LiveDisk {
         *byte ^= 1 << dice.between(0..=7);
         fs::write(file, content)?;
         let name = file.strip_prefix(&root).unwrap_or(file).display();
-        Ok(Some(Flipped { what: format!("{name} at byte {place}"), of_log }))
+        Ok(Some(FlippedBit { what: format!("{name} at byte {place}"), of_log }))
     }
 
     /// Flips a bit in one of the running node's current SST files. Returns the location, or `None` if there is no such
     /// file.
-    pub(super) fn flip_table_bit(&self, dice: &Dice) -> io::Result<Option<String>> {
+    pub(super) fn flip_table_bit(&self, dice: &SeededRng) -> io::Result<Option<String>> {
         let flip = || {
             let ledger = self.data().join("ledger");
             let mut tables = files(&ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER"))?.trim()))?;
@@ -236,7 +236,7 @@ impl LiveDisk {
 
 /// The location of a flipped bit.
 #[derive(Debug)]
-pub(super) struct Flipped {
+pub(super) struct FlippedBit {
     /// The file and the offset, for messages.
     pub(super) what: String,
     /// Whether the bit is in the log, which a node reads completely at startup.

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::clients::ClientContext;
-use super::cluster::CLUSTER;
+use super::cluster::CLUSTER_NAME;
 use super::read_back::STREAM_TIMEOUT;
 use crate::check::sdk::{self, SettlementLog};
 use crate::check::{CheckResults, Property};
@@ -32,7 +32,7 @@ use crate::rng::lock;
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SdkApplications};
 
 /// The client id under which the drivers' transactions are recorded.
-const CLIENT: u64 = 3_000;
+const DRIVERS_CLIENT_ID: u64 = 3_000;
 
 /// The drivers of a run. Dropping this value kills them.
 pub(super) struct LiveDrivers {
@@ -108,7 +108,7 @@ impl DriverHistory {
                 Some(submissions)
             }
             Err(fault) => {
-                for property in Property::OF_DESKS.into_iter().chain([Property::Outcomes]) {
+                for property in Property::DESK_PROPERTIES.into_iter().chain([Property::Outcomes]) {
                     findings.undecided(property, format!("the drivers' transactions cannot be read: {fault:#}"));
                 }
                 None
@@ -136,7 +136,12 @@ impl DriverHistory {
                 if is_own && received.policy_change().is_none() && !context.has_submitted(&id) {
                     let members = vec![canonical_bytes(&received).into()];
                     let call = ClientCall::Submission { members, ids: vec![id], answers: vec![None] };
-                    submissions.push(Operation { client: CLIENT, invoked: Duration::ZERO, answered: None, call });
+                    submissions.push(Operation {
+                        client: DRIVERS_CLIENT_ID,
+                        invoked: Duration::ZERO,
+                        answered: None,
+                        call,
+                    });
                 }
             }
         }
@@ -163,7 +168,7 @@ impl DriverEnvironment for ProcessEnvironment {
     }
 
     fn connect_request(&self) -> Value {
-        json!({ "op": "connect", "endpoints": self.endpoints, "ledger": CLUSTER, "timeout_ms": CALL_TIMEOUT.as_millis() })
+        json!({ "op": "connect", "endpoints": self.endpoints, "ledger": CLUSTER_NAME, "timeout_ms": CALL_TIMEOUT.as_millis() })
     }
 
     fn record_fault(&self, fault: ClientFault, detail: String, duration: Duration) {

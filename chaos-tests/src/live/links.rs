@@ -18,17 +18,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::name_servers::NameServers;
 use super::network::{LinkEnd, LiveNetwork, ProcessAddresses};
 use crate::impairments::{Flow, FlowDirection, FlowProperties, Impairments};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Bytes read from a connection at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 const SLOW_CHUNK_BYTES: usize = 4 * 1024;
 /// Number of chunks in flight in one direction of a connection.
-const IN_FLIGHT_MAX: usize = 1_024;
+const CHUNKS_IN_FLIGHT_MAX: usize = 1_024;
 /// Extra delay of a chunk that is lost and sent again.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// Time between two attempts to connect to a process that is cut off.
-const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The delay, jitter and packet loss that apply to all links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -94,7 +94,7 @@ pub(super) struct Links {
     network: Arc<LiveNetwork>,
     name_servers: Option<NameServers>,
     sites: Arc<SiteLinks>,
-    dice: Dice,
+    dice: SeededRng,
 }
 
 impl Links {
@@ -102,7 +102,7 @@ impl Links {
         network: LiveNetwork,
         name_servers: Option<NameServers>,
         topology: Topology,
-        dice: &Dice,
+        dice: &SeededRng,
     ) -> Self {
         let state = Arc::new(watch::Sender::new(LinksState::default()));
         Self {
@@ -247,7 +247,7 @@ impl Links {
             match attempt.await {
                 Ok(stream) => return Some(stream),
                 Err(error) if matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::TimedOut) => {
-                    sleep(UNREACHABLE_PAUSE).await;
+                    sleep(RECONNECT_INTERVAL).await;
                 }
                 Err(error) => {
                     tracing::debug!(%error, %target, "the proxy could not forward a connection");
@@ -267,7 +267,7 @@ impl Links {
         input: OwnedReadHalf,
         mut output: OwnedWriteHalf,
     ) {
-        let (in_flight, mut arriving) = mpsc::channel::<(Instant, Bytes)>(IN_FLIGHT_MAX);
+        let (in_flight, mut arriving) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_IN_FLIGHT_MAX);
         let reading = self.read_chunks(connection, from, to, input, in_flight);
         let mut state = self.state.subscribe();
         let is_open = |state: &LinksState| !state.cut.contains(&(from, to)) && !state.blocked.contains_key(&connection);

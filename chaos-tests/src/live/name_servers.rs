@@ -26,7 +26,7 @@ const NAME_ERROR: u8 = 3;
 
 /// A shell script that mounts the resolver configuration and runs a command. Its arguments are the configuration
 /// directory, the mount points to detach, `--`, and the command.
-const ENTER_SCRIPT: &str = r#"for file in resolv.conf nsswitch.conf; do mount -n --bind "$0/$file" "/etc/$file" || exit; done
+const RESOLVER_SETUP_SCRIPT: &str = r#"for file in resolv.conf nsswitch.conf; do mount -n --bind "$0/$file" "/etc/$file" || exit; done
 while [ "$1" != -- ]; do umount -n -c -l "$1" 2>/dev/null; shift; done
 shift; exec "$@""#;
 
@@ -84,7 +84,8 @@ impl NameServers {
     pub(super) fn wrapper(&self, data: Option<&Path>) -> Vec<String> {
         let own = data.and_then(|data| data.parent()?.canonicalize().ok());
         let others = disk::mounted().into_iter().map(|(root, _)| root).filter(|root| Some(root) != own.as_ref());
-        let command = ["unshare", "--mount", "--propagation=private", "sh", "-c", ENTER_SCRIPT, &self.configuration];
+        let command =
+            ["unshare", "--mount", "--propagation=private", "sh", "-c", RESOLVER_SETUP_SCRIPT, &self.configuration];
         let others = others.map(|root| root.display().to_string());
         command.into_iter().map(str::to_owned).chain(others).chain(["--".to_owned()]).collect()
     }

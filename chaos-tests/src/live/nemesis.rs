@@ -26,7 +26,7 @@ use super::name;
 use crate::check::availability::{AvailabilityMonitor, AvailabilityWindow};
 use crate::check::{CheckResults, Property};
 use crate::report::FaultSpan;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 pub(super) use disks::syncs_can_fail;
 
@@ -45,7 +45,7 @@ pub(super) struct LiveNemesis<'a> {
     pub(super) cluster: &'a mut LiveCluster,
     pub(super) links: Links,
     pub(super) context: Arc<ClientContext>,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     pub(super) spans: Arc<Mutex<Vec<FaultSpan>>>,
     pub(super) findings: CheckResults,
     /// The network fault that is active concurrently with another fault, as (span index, kind, description).
@@ -137,9 +137,9 @@ impl LiveNemesis<'_> {
 
     /// Checks that no process exited except because of an injected fault.
     fn check_no_process_ended(&mut self) {
-        self.findings.count_checks(Property::Soundness, self.cluster.processes());
+        self.findings.count_checks(Property::NoUnexpectedExits, self.cluster.processes());
         for what in self.cluster.unexplained() {
-            self.findings.violation(Property::Soundness, what);
+            self.findings.violation(Property::NoUnexpectedExits, what);
         }
     }
 

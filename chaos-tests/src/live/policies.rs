@@ -8,17 +8,23 @@ use client::{Access, Client, node_at};
 use futures::StreamExt;
 use tokio::time::{Instant, timeout};
 
-use super::cluster::CLUSTER;
+use super::cluster::CLUSTER_NAME;
 use super::read_back::STREAM_TIMEOUT;
 use crate::check::{CheckResults, OrderedBatch, policies};
 use crate::history::{Operation, to_json_lines};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::workload::policies::{PolicyEnvironment, PolicyWorkload};
 
-pub(super) async fn start(access: &Access, dice: Dice, began: Instant) -> anyhow::Result<PolicyWorkload> {
+pub(super) async fn start(access: &Access, dice: SeededRng, began: Instant) -> anyhow::Result<PolicyWorkload> {
     let nodes = access.addresses.iter().map(|address| node_at(address, None)).collect::<Result<_, _>>()?;
-    let environment =
-        PolicyEnvironment { ledger: Ledger::builder(CLUSTER), nodes, dice, began, has_p256: true, is_private: false };
+    let environment = PolicyEnvironment {
+        ledger: Ledger::builder(CLUSTER_NAME),
+        nodes,
+        dice,
+        began,
+        has_p256: true,
+        is_private: false,
+    };
     Box::pin(PolicyWorkload::start(environment)).await.context("starting the clients that rotate keys")
 }
 

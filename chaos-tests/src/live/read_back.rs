@@ -21,14 +21,14 @@ pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 /// The largest clock error in a run, in milliseconds. A single clock may exceed it.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// Number of receipts to verify per node.
-const RECEIPTS: usize = 12;
+const RECEIPTS_PER_NODE: usize = 12;
 /// The maximum number of transaction ids listed in a violation message.
-const NAMED_MAX: usize = 3;
+const LISTED_TRANSACTIONS_MAX: usize = 3;
 
 /// A batch as one node reports it: its head, its outcomes, and its change of the configuration.
 pub(super) type ReportedBatch = (Head, Vec<OutcomeRecord>, Option<ConfigurationChange>);
 /// The log as one node reports it, with batches in ascending order.
-pub(super) type ReportedOrder = Vec<ReportedBatch>;
+pub(super) type ReportedLog = Vec<ReportedBatch>;
 
 /// Waits until all nodes have the same head.
 pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
@@ -60,8 +60,8 @@ pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
 }
 
 /// Reads a node's log up to the head `target`.
-pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<ReportedOrder> {
-    let mut reported: ReportedOrder = Vec::new();
+pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<ReportedLog> {
+    let mut reported: ReportedLog = Vec::new();
     while reported.len() < usize::try_from(target.batch)? {
         let from_batch = u64::try_from(reported.len())? + 1;
         let watch = Watch { from_batch, parties: Vec::new(), with_records: true };
@@ -122,7 +122,7 @@ pub(super) fn with_transactions(
 }
 
 /// Checks that the nodes agree on every batch that several of them reported. Returns the union of their batches.
-pub(super) fn compare(copies: &[(String, ReportedOrder)], findings: &mut CheckResults) -> ReportedOrder {
+pub(super) fn compare(copies: &[(String, ReportedLog)], findings: &mut CheckResults) -> ReportedLog {
     let mut union = BTreeMap::new();
     for (name, reported) in copies {
         for batch @ (head, records, _) in reported {
@@ -150,12 +150,13 @@ pub(super) fn compare(copies: &[(String, ReportedOrder)], findings: &mut CheckRe
 
 /// Lists the first few transaction ids of `records`, for a violation message.
 pub(super) fn named(records: &[OutcomeRecord]) -> String {
-    let ids: Vec<String> = records.iter().take(NAMED_MAX).map(|record| record.transaction.to_string()).collect();
+    let ids: Vec<String> =
+        records.iter().take(LISTED_TRANSACTIONS_MAX).map(|record| record.transaction.to_string()).collect();
     match records.len() {
         0 => "no transaction of this run".to_owned(),
         1 => format!("the transaction {}", ids.concat()),
-        2..=NAMED_MAX => format!("the transactions {}", ids.join(", ")),
-        count => format!("the transactions {} and {} more", ids.join(", "), count - NAMED_MAX),
+        2..=LISTED_TRANSACTIONS_MAX => format!("the transactions {}", ids.join(", ")),
+        count => format!("the transactions {} and {} more", ids.join(", "), count - LISTED_TRANSACTIONS_MAX),
     }
 }
 
@@ -183,7 +184,7 @@ pub(super) async fn receipts(node: &Client, reported: &[ReportedBatch], findings
     };
     let keys: Vec<Party> = cluster.members.iter().filter_map(|member| member.key).collect();
     let records: Vec<&OutcomeRecord> = reported.iter().flat_map(|(_, records, _)| records).collect();
-    for record in records.iter().rev().step_by(records.len().div_ceil(RECEIPTS).max(1)) {
+    for record in records.iter().rev().step_by(records.len().div_ceil(RECEIPTS_PER_NODE).max(1)) {
         findings.count_checks(Property::AppendOnly, 1);
         let proved = match node.receipt(&record.transaction).await {
             Ok(receipt) if receipt.record == **record => {

@@ -31,7 +31,7 @@ use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::history::Operation;
 use crate::recording::RecordingNode;
 use crate::report::{FaultSpan, LiveReport, RunSettings};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::workload::WorkloadMarket;
 use crate::workload::books::Bookkeeping;
 
@@ -113,7 +113,7 @@ async fn run_cluster(
     no_namespaces: Option<&str>,
     progress: ProgressLog<'_>,
 ) -> anyhow::Result<LiveReport> {
-    let dice = Dice::new(options.seed);
+    let dice = SeededRng::new(options.seed);
     // clients draw random numbers in an unpredictable order, so the faults need a separate generator
     let fault_dice = dice.branch();
     let network_name = network.name();
@@ -218,7 +218,7 @@ fn usable(
 async fn under_faults(
     options: &LiveOptions,
     faults: &[Fault],
-    (dice, fault_dice): (&Dice, Dice),
+    (dice, fault_dice): (&SeededRng, SeededRng),
     links: &Links,
     cluster: &mut LiveCluster,
     mut setting: RunSettings,
@@ -365,7 +365,7 @@ fn start_books(context: &Arc<ClientContext>, access: &Access) -> anyhow::Result<
         .iter()
         .map(|address| client::node_at(address, None).map(recorded))
         .collect::<Result<_, _>>()?;
-    Ok(Bookkeeping::start(super::cluster::CLUSTER, context.dice.branch(), move |client| {
+    Ok(Bookkeeping::start(super::cluster::CLUSTER_NAME, context.dice.branch(), move |client| {
         nodes.iter().fold(client, |client, node| client.node(node.clone()))
     }))
 }
@@ -387,7 +387,7 @@ fn check_order(
 async fn read_copies(
     cluster: &LiveCluster,
     findings: &mut CheckResults,
-) -> anyhow::Result<Vec<(String, read_back::ReportedOrder)>> {
+) -> anyhow::Result<Vec<(String, read_back::ReportedLog)>> {
     let members = cluster.members();
     let nodes: Vec<Client> = members.iter().map(|position| cluster.direct(*position)).collect::<Result<_, _>>()?;
     let head = read_back::converged(&nodes).await?;

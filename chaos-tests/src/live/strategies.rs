@@ -15,7 +15,7 @@ use futures::future::join_all;
 use ledger::{AssetType, Intent, Leg, Party, Quantity, Sequence, Terms, TermsAction, TermsId, TransactionId};
 use tokio::time::{sleep, timeout};
 
-use super::clients::{ClientContext, DEADLINE};
+use super::clients::{CALL_TIMEOUT, ClientContext};
 use crate::check::{CheckResults, Property, order};
 use crate::history::{ClientCall, Operation};
 use crate::recording::RecordingNode;
@@ -26,11 +26,11 @@ use crate::workload::SwapTraders;
 const STRATEGIES: [&str; 8] =
     ["serial", "split", "batching:20", "per-position:5", "bookkeeping:5", "shards:8:5", "p99:8:5", "command"];
 /// Number of concurrent settlements per strategy.
-const TRADERS: usize = 4;
+const TRADERS_PER_STRATEGY: usize = 4;
 /// Time between two settlements of a trader.
 const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(200);
 /// Initial quantity of each position.
-const HOLDING: i128 = 1_000_000_000;
+const INITIAL_QUANTITY: i128 = 1_000_000_000;
 /// How long a proposal is valid.
 const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
 /// How long the first settlement after the last fault may take.
@@ -83,9 +83,9 @@ impl StrategyTraders {
             .map(|name| (name, key()))
             .collect();
         let mut builder = client.begin().await?;
-        builder.issue(cash, buyer.party(), Quantity::new(HOLDING));
+        builder.issue(cash, buyer.party(), Quantity::new(INITIAL_QUANTITY));
         for (_, seller) in &sellers {
-            builder.issue(stock, seller.party(), Quantity::new(HOLDING)).grant(stock, seller.party());
+            builder.issue(stock, seller.party(), Quantity::new(INITIAL_QUANTITY)).grant(stock, seller.party());
         }
         let outcome = client.submit(&builder.prepare()?.sign(&issuer)?.finish()?).await;
         anyhow::ensure!(outcome.is_committed(), "funding the traders failed: {outcome:?}");
@@ -116,7 +116,7 @@ impl StrategyTraders {
 
     /// Runs all traders until the run stops.
     pub(super) async fn trade(self: Arc<Self>, context: Arc<ClientContext>) {
-        let traders = self.sellers.iter().flat_map(|seller| (0..TRADERS).map(move |_| seller));
+        let traders = self.sellers.iter().flat_map(|seller| (0..TRADERS_PER_STRATEGY).map(move |_| seller));
         let trade = async |seller: &LiveSeller| {
             while !context.is_stopped() {
                 sleep(context.pause(&THINK_TIME)).await;
@@ -219,7 +219,11 @@ pub(super) fn recorded(
     nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
 ) -> anyhow::Result<Client> {
     let nodes = nodes.into_iter().map(|node| Arc::new(RecordingNode { node, journal: context.clone() }));
-    Ok(nodes.fold(client, |client, node| client.node(node)).deadline(DEADLINE).sign_observed_head(true).connect()?)
+    Ok(nodes
+        .fold(client, |client, node| client.node(node))
+        .deadline(CALL_TIMEOUT)
+        .sign_observed_head(true)
+        .connect()?)
 }
 
 /// Compares the swap traders' books with the journal, whose outcomes another check verifies against the log.
@@ -265,13 +269,13 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::rng::Dice;
+    use crate::rng::SeededRng;
     use crate::workload::WorkloadMarket;
 
     #[tokio::test]
     async fn the_results_of_traders_are_compared_with_the_journal() {
         let ledger = LocalLedger::new("floor");
-        let dice = Dice::new(1);
+        let dice = SeededRng::new(1);
         let market = WorkloadMarket::new(&dice, ledger.clock(), ledger.client().cluster().await.unwrap().identity);
         let context = ClientContext::new(Instant::now(), &market, &dice, &[], None);
         let node: Arc<dyn LedgerApi> = ledger.node();

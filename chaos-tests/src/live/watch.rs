@@ -13,17 +13,17 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::clients::ClientContext;
-use crate::report::{NodePoint, NodeTrack};
+use crate::report::{NodeStatusSample, NodeTimeline};
 use crate::rng::lock;
 
 /// Time between two polls.
-const INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that takes longer to connect or to respond is shown as down.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polls each node in a task of its own, so that a frozen node does not delay the others.
 pub(super) struct StatusWatcher {
-    tracks: Vec<Arc<Mutex<NodeTrack>>>,
+    tracks: Vec<Arc<Mutex<NodeTimeline>>>,
     tasks: JoinSet<()>,
 }
 
@@ -32,7 +32,7 @@ impl StatusWatcher {
     pub(super) fn start(context: &Arc<ClientContext>, nodes: impl Iterator<Item = (String, Access)>) -> Self {
         let mut watcher = Self { tracks: Vec::new(), tasks: JoinSet::new() };
         for (name, access) in nodes {
-            let track = Arc::new(Mutex::new(NodeTrack::new(name)));
+            let track = Arc::new(Mutex::new(NodeTimeline::new(name)));
             let poller = StatusPoller { access, channel: None, is_operator: true };
             watcher.tasks.spawn(poller.run(Arc::clone(context), Arc::clone(&track)));
             watcher.tracks.push(track);
@@ -40,7 +40,7 @@ impl StatusWatcher {
         watcher
     }
 
-    pub(super) fn stop(self) -> Vec<NodeTrack> {
+    pub(super) fn stop(self) -> Vec<NodeTimeline> {
         self.tracks.iter().map(|track| lock(track).clone()).collect()
     }
 }
@@ -53,25 +53,26 @@ struct StatusPoller {
 }
 
 impl StatusPoller {
-    async fn run(mut self, context: Arc<ClientContext>, track: Arc<Mutex<NodeTrack>>) {
-        let mut ticks = interval(INTERVAL);
+    async fn run(mut self, context: Arc<ClientContext>, track: Arc<Mutex<NodeTimeline>>) {
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
             let at = context.now().as_secs_f64();
             // Timestamp a response when it arrives, because the request may have waited for a frozen node.
-            let point =
-                self.poll().await.map(|point| NodePoint { at: context.now().as_secs_f64(), ..point }).unwrap_or_else(
-                    || {
-                        self.channel = None;
-                        NodePoint { at, state: NodePoint::DOWN.to_owned(), ..NodePoint::default() }
-                    },
-                );
+            let point = self
+                .poll()
+                .await
+                .map(|point| NodeStatusSample { at: context.now().as_secs_f64(), ..point })
+                .unwrap_or_else(|| {
+                    self.channel = None;
+                    NodeStatusSample { at, state: NodeStatusSample::DOWN.to_owned(), ..NodeStatusSample::default() }
+                });
             lock(&track).points.push(point);
         }
     }
 
-    async fn poll(&mut self) -> Option<NodePoint> {
+    async fn poll(&mut self) -> Option<NodeStatusSample> {
         if self.channel.is_none() {
             self.channel =
                 self.access.channel(self.access.addresses.first()?, POLL_TIMEOUT, |endpoint| endpoint).await.ok();
@@ -87,13 +88,13 @@ impl StatusPoller {
                     let wire::NodeStatus { node, role, health, term, leader, applied_index, .. } =
                         status.ok()?.into_inner();
                     let state = if health == "ready" { role } else { health };
-                    return Some(NodePoint {
+                    return Some(NodeStatusSample {
                         node,
                         state,
                         term,
                         leader,
                         applied: applied_index,
-                        ..NodePoint::default()
+                        ..NodeStatusSample::default()
                     });
                 }
             }
@@ -106,6 +107,6 @@ impl StatusPoller {
             _ if leader == node => "leader",
             _ => "follower",
         };
-        Some(NodePoint { node, leader, state: state.to_owned(), ..NodePoint::default() })
+        Some(NodeStatusSample { node, leader, state: state.to_owned(), ..NodeStatusSample::default() })
     }
 }

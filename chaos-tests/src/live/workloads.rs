@@ -16,9 +16,9 @@ use crate::history::{self, Journal};
 use crate::workload::{SwapTraders, WorkloadMarket};
 
 /// The client id under which the journal records the probe transactions that measure outages.
-const PROBING_CLIENT: u64 = 1_000;
+const PROBE_CLIENT_ID: u64 = 1_000;
 /// The client id under which the journal records submissions through the load balancer.
-const BALANCED_CLIENT: u64 = 1_001;
+const LOAD_BALANCED_CLIENT_ID: u64 = 1_001;
 
 /// The clients of a run. Dropping this value aborts them.
 pub(super) struct RunningWorkloads {
@@ -64,7 +64,7 @@ impl RunningWorkloads {
         }
         let connect = |_| Ok((clients::connect(access)?, monitor.map(|it| it.add_client(ClientRoute::Direct))));
         let probing = access.addresses.iter().map(connect).collect::<anyhow::Result<_>>()?;
-        tasks.spawn(clients::probe(Arc::clone(context), PROBING_CLIENT, probing));
+        tasks.spawn(clients::probe(Arc::clone(context), PROBE_CLIENT_ID, probing));
         tasks.spawn(clients::track_heads(Arc::clone(context), clients::connect(access)?));
         if let Some(traders) = &traders {
             tasks.spawn(Arc::clone(traders).trade(Arc::clone(context)));
@@ -83,9 +83,9 @@ impl RunningWorkloads {
         count: usize,
         monitor: &AvailabilityMonitor,
     ) -> anyhow::Result<()> {
-        let connect = |_| Ok((clients::connect(balancer)?, Some(monitor.add_client(ClientRoute::Balanced))));
+        let connect = |_| Ok((clients::connect(balancer)?, Some(monitor.add_client(ClientRoute::LoadBalanced))));
         let probing = (0..count).map(connect).collect::<anyhow::Result<_>>()?;
-        self.tasks.spawn(clients::probe(Arc::clone(&self.context), BALANCED_CLIENT, probing));
+        self.tasks.spawn(clients::probe(Arc::clone(&self.context), LOAD_BALANCED_CLIENT_ID, probing));
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClientOutcome, NodePoint, NodeTrack, answers};
+use super::{ClientOutcome, NodeStatusSample, NodeTimeline, answers};
 use crate::check::coverage::PAUSE_MAX;
 use crate::history::Operation;
 
@@ -49,7 +49,7 @@ impl fmt::Display for LeaderChange {
 }
 
 /// Returns the outages of individual nodes, and the cluster-wide outages during `load_period`.
-pub(super) fn outages(operations: &[Operation], tracks: &[NodeTrack], loaded: &Range<Duration>) -> Vec<Outage> {
+pub(super) fn outages(operations: &[Operation], tracks: &[NodeTimeline], loaded: &Range<Duration>) -> Vec<Outage> {
     let committed = operations.iter().filter(|operation| answers(operation).any(|it| it == ClientOutcome::Committed));
     let commits = committed.filter_map(|operation| operation.answered);
     let mut times: Vec<Duration> = commits.clone().filter(|at| loaded.contains(at)).collect();
@@ -63,7 +63,7 @@ pub(super) fn outages(operations: &[Operation], tracks: &[NodeTrack], loaded: &R
         let next = commits.filter(|at| *at >= loaded.end).min().map(|at| at.as_secs_f64());
         last.end = next.or_else(|| Some(tracks.first()?.points.last()?.at)).unwrap_or(last.end);
     }
-    let is_down = |point: &&NodePoint| point.state == NodePoint::DOWN;
+    let is_down = |point: &&NodeStatusSample| point.state == NodeStatusSample::DOWN;
     for track in tracks {
         // A node that has not been started yet has no outage.
         let mut points = track.points.iter().skip_while(is_down);
@@ -78,7 +78,7 @@ pub(super) fn outages(operations: &[Operation], tracks: &[NodeTrack], loaded: &R
 
 /// Returns the leader changes, where the leader is the node that a majority of the responding nodes report. A deposed
 /// leader's own claim therefore does not count.
-pub(super) fn leader_changes(tracks: &[NodeTrack]) -> Vec<LeaderChange> {
+pub(super) fn leader_changes(tracks: &[NodeTimeline]) -> Vec<LeaderChange> {
     let mut points: Vec<_> = tracks
         .iter()
         .enumerate()
@@ -87,7 +87,7 @@ pub(super) fn leader_changes(tracks: &[NodeTrack]) -> Vec<LeaderChange> {
     points.sort_by(|(_, left), (_, right)| left.at.total_cmp(&right.at));
     let (mut views, mut leader, mut changes) = (vec![None; tracks.len()], 0, Vec::new());
     for (index, point) in points {
-        views[index] = (point.state != NodePoint::DOWN).then_some(point.leader);
+        views[index] = (point.state != NodeStatusSample::DOWN).then_some(point.leader);
         let agreeing = views.iter().filter(|view| **view == Some(point.leader)).count();
         if point.leader != 0 && point.leader != leader && agreeing * 2 > views.iter().flatten().count() {
             changes.extend((leader != 0).then_some(LeaderChange { at: point.at, from: leader, to: point.leader }));
@@ -103,14 +103,14 @@ mod tests {
 
     /// Builds a node's timeline from one character per second: the id of the leader that it reports, or `-` while it is
     /// down.
-    fn track(name: &str, views: &str) -> NodeTrack {
-        let point = |(second, view): (u32, char)| NodePoint {
+    fn track(name: &str, views: &str) -> NodeTimeline {
+        let point = |(second, view): (u32, char)| NodeStatusSample {
             at: f64::from(second),
-            state: if view == '-' { NodePoint::DOWN } else { "follower" }.to_owned(),
+            state: if view == '-' { NodeStatusSample::DOWN } else { "follower" }.to_owned(),
             leader: view.to_digit(10).unwrap_or_default().into(),
-            ..NodePoint::default()
+            ..NodeStatusSample::default()
         };
-        NodeTrack { name: name.to_owned(), points: (0..).zip(views.chars()).map(point).collect() }
+        NodeTimeline { name: name.to_owned(), points: (0..).zip(views.chars()).map(point).collect() }
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::fmt::Write as _;
 /// The width of the chart, in SVG units.
 const WIDTH: f64 = 1_120.0;
 /// The left margin, which holds the row names. `RIGHT_MARGIN` leaves room for the last axis label.
-const LEFT: f64 = 150.0;
-const RIGHT: f64 = 20.0;
+const LEFT_MARGIN: f64 = 150.0;
+const RIGHT_MARGIN: f64 = 20.0;
 /// Height of the time axis below the rows.
-const AXIS: f64 = 26.0;
+const AXIS_HEIGHT: f64 = 26.0;
 /// Space between two rows.
-const GAP: f64 = 14.0;
+const ROW_GAP: f64 = 14.0;
 /// Height of one lane of bars.
-const LANE: f64 = 15.0;
+const LANE_HEIGHT: f64 = 15.0;
 
 /// Escapes text for HTML.
 pub(super) fn escape(text: &str) -> String {
@@ -65,7 +65,7 @@ impl Svg {
     }
 
     fn x(&self, seconds: f64) -> f64 {
-        LEFT + (WIDTH - LEFT - RIGHT) * (seconds / self.seconds).clamp(0.0, 1.0)
+        LEFT_MARGIN + (WIDTH - LEFT_MARGIN - RIGHT_MARGIN) * (seconds / self.seconds).clamp(0.0, 1.0)
     }
 
     fn rectangle(&mut self, (begin, end): (f64, f64), (top, height): (f64, f64), color: &str, tooltip: &str) {
@@ -85,7 +85,7 @@ impl Svg {
 
     /// Adds a line chart with its own vertical scale, drawn over the background bands.
     pub(super) fn lines(&mut self, name: &str, unit: &str, height: f64, scale: AxisScale, lines: &[TimeSeries]) {
-        let (top, bottom) = (self.bottom + GAP, self.bottom + GAP + height);
+        let (top, bottom) = (self.bottom + ROW_GAP, self.bottom + ROW_GAP + height);
         for (begin, end, color) in self.bands.iter().map(|band| (band.begin, band.end, band.color)).collect::<Vec<_>>()
         {
             let (left, right) = (self.x(begin), self.x(end));
@@ -103,11 +103,11 @@ impl Svg {
         };
         let y = |value: f64| bottom - height * height_of(value).clamp(0.0, 1.0);
         for mark in marks(greatest, scale) {
-            let (at, right) = (y(mark), WIDTH - RIGHT);
+            let (at, right) = (y(mark), WIDTH - RIGHT_MARGIN);
             self.push(format_args!(
-                "<line x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\" class=\"grid\"/>"
+                "<line x1=\"{LEFT_MARGIN}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\" class=\"grid\"/>"
             ));
-            self.label(LEFT - 6.0, at + 4.0, "end", &format!("{mark}"));
+            self.label(LEFT_MARGIN - 6.0, at + 4.0, "end", &format!("{mark}"));
         }
         self.label(4.0, top + height / 2.0 - 4.0, "start", name);
         self.label(4.0, top + height / 2.0 + 10.0, "start", unit);
@@ -134,26 +134,26 @@ impl Svg {
     /// Adds a labelled row of bars, with a tick mark at each time in `ticks`.
     pub(super) fn lane(&mut self, name: &str, bars: &[Bar], ticks: &[f64]) {
         let top = self.bottom + 3.0;
-        self.label(LEFT - 8.0, top + LANE - 4.0, "end", name);
-        let (left, width) = (LEFT, WIDTH - LEFT - RIGHT);
+        self.label(LEFT_MARGIN - 8.0, top + LANE_HEIGHT - 4.0, "end", name);
+        let (left, width) = (LEFT_MARGIN, WIDTH - LEFT_MARGIN - RIGHT_MARGIN);
         self.push(format_args!(
-            "<rect x=\"{left}\" y=\"{top:.1}\" width=\"{width}\" height=\"{LANE}\" class=\"empty\"/>"
+            "<rect x=\"{left}\" y=\"{top:.1}\" width=\"{width}\" height=\"{LANE_HEIGHT}\" class=\"empty\"/>"
         ));
         for bar in bars {
-            self.rectangle((bar.begin, bar.end), (top, LANE), bar.color, &bar.tooltip);
+            self.rectangle((bar.begin, bar.end), (top, LANE_HEIGHT), bar.color, &bar.tooltip);
         }
         for tick in ticks {
-            let (x, end) = (self.x(*tick), top + LANE);
+            let (x, end) = (self.x(*tick), top + LANE_HEIGHT);
             self.push(format_args!(
                 "<line x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{top:.1}\" y2=\"{end:.1}\" class=\"tick\"/>"
             ));
         }
-        self.bottom = top + LANE;
+        self.bottom = top + LANE_HEIGHT;
     }
 
     /// Adds a heading above a group of lanes.
     pub(super) fn heading(&mut self, text: &str) {
-        self.bottom += GAP + 12.0;
+        self.bottom += ROW_GAP + 12.0;
         let y = self.bottom;
         self.push(format_args!("<text x=\"4\" y=\"{y:.1}\" class=\"heading\">{}</text>", escape(text)));
         self.bottom += 3.0;
@@ -176,7 +176,7 @@ impl Svg {
             self.label(x, bottom + 17.0, "middle", &format!("{at} s"));
             at += step;
         }
-        let height = bottom + AXIS;
+        let height = bottom + AXIS_HEIGHT;
         format!(
             "<svg viewBox=\"0 0 {WIDTH} {height:.0}\" xmlns=\"http://www.w3.org/2000/svg\">\n{}</svg>\n",
             self.body

@@ -1,7 +1,7 @@
 //! Renders a fault test's report as a single, self-contained HTML file.
 
 use super::drawing::{AxisScale, Bar, Svg, TimeSeries, escape};
-use super::{CheckVerdict, FaultSpan, LiveReport, NodePoint, NodeTrack, RunResult};
+use super::{CheckVerdict, FaultSpan, LiveReport, NodeStatusSample, NodeTimeline, RunResult};
 
 const STYLE: &str = "\
 body { font: 15px/1.5 system-ui, sans-serif; color: #1f2328; background: #fff; max-width: 1160px; margin: 2rem auto; padding: 0 1.5rem; }
@@ -19,7 +19,7 @@ svg .axis { stroke: #8b949e; } svg .tick { stroke: #1f2328; stroke-width: 1.3; }
 ";
 
 /// Families of faults with their colours and the prefixes of their names.
-const FAMILIES: [(&str, &str, &[&str]); 4] = [
+const FAULT_FAMILIES: [(&str, &str, &[&str]); 4] = [
     ("processes", "#c1121f", &["kill", "freeze", "rolling"]),
     (
         "network",
@@ -44,7 +44,7 @@ const FAMILIES: [(&str, &str, &[&str]); 4] = [
 ];
 
 /// States of a node and their colours. The first entry that is a prefix of the state applies.
-const STATES: [(&str, &str); 8] = [
+const NODE_STATE_COLORS: [(&str, &str); 8] = [
     ("leader", "#1a7f37"),
     ("follower", "#a9cbee"),
     ("learner", "#c9b6e4"),
@@ -57,11 +57,11 @@ const STATES: [(&str, &str); 8] = [
 
 fn fault_color(name: &str) -> &'static str {
     let fits = |(_, _, words): &&(&str, &str, &[&str])| words.iter().any(|word| name.starts_with(word));
-    FAMILIES.iter().find(fits).map_or("#57606a", |(_, color, _)| color)
+    FAULT_FAMILIES.iter().find(fits).map_or("#57606a", |(_, color, _)| color)
 }
 
 fn state_color(state: &str) -> &'static str {
-    STATES.iter().find(|(word, _)| state.starts_with(word)).map_or("#8b949e", |(_, color)| color)
+    NODE_STATE_COLORS.iter().find(|(word, _)| state.starts_with(word)).map_or("#8b949e", |(_, color)| color)
 }
 
 /// Renders the report as an HTML document.
@@ -169,8 +169,8 @@ fn figures(report: &LiveReport) -> String {
 
 fn legend(report: &LiveReport) -> String {
     let item = |name: &str, color: &str| format!("<span><i style=\"background:{color}\"></i>{}</span>", escape(name));
-    let faults: String = FAMILIES.iter().map(|(name, color, _)| item(name, color)).collect();
-    let states: String = STATES.iter().map(|(name, color)| item(name, color)).collect();
+    let faults: String = FAULT_FAMILIES.iter().map(|(name, color, _)| item(name, color)).collect();
+    let states: String = NODE_STATE_COLORS.iter().map(|(name, color)| item(name, color)).collect();
     let faults = if report.faults.is_empty() {
         String::new()
     } else {
@@ -188,8 +188,8 @@ fn drawing(report: &LiveReport) -> String {
     };
     let mut drawing = Svg::new(report.seconds, report.faults.iter().map(bar).collect());
     // a time slice without responses has no latency
-    let answered = |slice: &&super::Slice| slice.max_ms > 0.0;
-    let line = |value: fn(&super::Slice) -> f64, color, filled| TimeSeries {
+    let answered = |slice: &&super::TimeSlice| slice.max_ms > 0.0;
+    let line = |value: fn(&super::TimeSlice) -> f64, color, filled| TimeSeries {
         points: report.slices.iter().filter(answered).map(|slice| (slice.at, value(slice))).collect(),
         color,
         filled,
@@ -221,7 +221,7 @@ fn drawing(report: &LiveReport) -> String {
     let mut kinds: Vec<&str> = report.faults.iter().map(|fault| fault.name.as_str()).collect();
     kinds.sort_unstable();
     kinds.dedup();
-    kinds.sort_by_key(|kind| FAMILIES.iter().position(|(_, color, _)| *color == fault_color(kind)));
+    kinds.sort_by_key(|kind| FAULT_FAMILIES.iter().position(|(_, color, _)| *color == fault_color(kind)));
     for kind in kinds {
         let bars: Vec<Bar> = report.faults.iter().filter(|fault| fault.name == kind).map(bar).collect();
         drawing.lane(kind, &bars, &[]);
@@ -230,8 +230,8 @@ fn drawing(report: &LiveReport) -> String {
 }
 
 /// A node's states as bars, and the times at which its term increased.
-fn states(track: &NodeTrack, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
-    let same = |left: &NodePoint, right: &NodePoint| {
+fn states(track: &NodeTimeline, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
+    let same = |left: &NodeStatusSample, right: &NodeStatusSample| {
         left.state == right.state && left.node == right.node && left.term == right.term
     };
     let mut bars: Vec<Bar> = Vec::new();
@@ -249,7 +249,7 @@ fn states(track: &NodeTrack, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
         }
         bars.push(Bar { begin: first.at, end: seconds, color: state_color(&first.state), tooltip });
     }
-    let known: Vec<&NodePoint> = track.points.iter().filter(|point| point.term > 0).collect();
+    let known: Vec<&NodeStatusSample> = track.points.iter().filter(|point| point.term > 0).collect();
     let terms = known.windows(2).filter_map(|pair| match pair {
         [before, after] if after.term > before.term => Some(after.at),
         _ => None,

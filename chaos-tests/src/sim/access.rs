@@ -25,7 +25,7 @@ use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 
 /// The maximum number of stream messages buffered for a reader.
-const IN_FLIGHT_MAX: usize = 64;
+const STREAM_BUFFER_CAPACITY: usize = 64;
 
 /// Falsifies a batch record on its way from a node.
 pub type RecordTamper = fn(Bytes) -> Bytes;
@@ -122,7 +122,7 @@ impl SimNodeApi {
         let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| broken())?;
         let responses = served.map_err(|status| Problem::from(&status))?.into_inner().boxed();
         self.send_response(&[]).await;
-        let (sender, arrived) = mpsc::channel(IN_FLIGHT_MAX);
+        let (sender, arrived) = mpsc::channel(STREAM_BUFFER_CAPACITY);
         drop(tokio::spawn(self.relay_responses(responses, sender)));
         Ok(ReceiverStream::new(arrived).boxed())
     }
@@ -249,8 +249,8 @@ impl LedgerApi for SimNodeApi {
         async move {
             let (group, api) = access.send_request(&wire::SubmitRequest::default()).await?;
             access.send_response(&[]).await;
-            let (outgoing, sent) = mpsc::channel(IN_FLIGHT_MAX);
-            let (results, responses) = mpsc::channel(IN_FLIGHT_MAX);
+            let (outgoing, sent) = mpsc::channel(STREAM_BUFFER_CAPACITY);
+            let (results, responses) = mpsc::channel(STREAM_BUFFER_CAPACITY);
             let requests = access.clone().relay_requests(sent);
             // the relay outlives a crash, and must not keep the node's replica alive
             let api = Arc::new(api);
@@ -263,7 +263,7 @@ impl LedgerApi for SimNodeApi {
                 };
                 Ok(running.upgrade().map_or_else(headless, |api| api.submit_response(&group)))
             };
-            let (sender, arrived) = mpsc::channel(IN_FLIGHT_MAX);
+            let (sender, arrived) = mpsc::channel(STREAM_BUFFER_CAPACITY);
             drop(tokio::spawn(access.relay_responses(ReceiverStream::new(responses).map(answer), sender)));
             Ok(BatchStream { outgoing, incoming: ReceiverStream::new(arrived).boxed() })
         }

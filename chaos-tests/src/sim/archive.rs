@@ -20,7 +20,7 @@ use object_store::memory::InMemory;
 use seams::Address;
 use tokio::sync::watch;
 
-pub use self::model::RecordModel;
+pub use self::model::ArchiveModel;
 pub(super) use self::run::run;
 use self::source::SimBackupNode;
 use self::store::SimStore;
@@ -31,7 +31,7 @@ use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 use crate::sim::world::{Simulation, TraceEvent};
 
-const PLAN: BackupPlan = BackupPlan {
+const BACKUP_PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(25),
     log_interval: Duration::from_secs(1),
     keep: None,
@@ -107,12 +107,12 @@ impl SimArchive {
                 drop(is_running.wait_for(|is_running| *is_running).await);
                 self.world.record(&TraceEvent::Started(&address()));
                 let nodes = self.cluster.machines().into_iter().map(|id| SimBackupNode::new(self, id)).collect();
-                let job = BackupJob::new(self.repository(), nodes, Arc::new(NodeClock::exact(&self.world)), PLAN);
+                let job = BackupJob::new(self.repository(), nodes, Arc::new(NodeClock::exact(&self.world)), BACKUP_PLAN);
                 tokio::select! {
                     biased;
                     _killed = is_running.changed() => self.world.record(&TraceEvent::Crashed(&address())),
                     ended = Box::pin(job.run()) => {
-                        self.world.violation(Property::Soundness, format!("the backup process exited: {ended:?}"));
+                        self.world.violation(Property::NoUnexpectedExits, format!("the backup process exited: {ended:?}"));
                         self.set_running(false);
                     }
                 }

@@ -66,56 +66,56 @@ macro_rules! flaws {
 
 /// The nodes whose disks have a bug.
 enum AffectedNodes {
-    Nobody,
-    Everybody,
+    NoNodes,
+    AllNodes,
     Node(NodeId),
 }
 
 flaws! {
     /// The log store reports a batch as durable long before it is synced.
-    AcknowledgeBeforeSync, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas, within 20;
+    AcknowledgeBeforeSync, affects AffectedNodes::AllNodes, found by Acknowledgements | EqualReplicas, within 20;
     /// The log store reports a vote as durable long before it is synced.
-    VoteBeforeSync, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas under SplitVote, within 400;
+    VoteBeforeSync, affects AffectedNodes::AllNodes, found by Acknowledgements | EqualReplicas under SplitVote, within 400;
     /// The log store loses the Raft vote in a power cut.
-    VoteNotDurable, affects AffectedNodes::Everybody, found by EqualReplicas | Acknowledgements, within 40;
+    VoteNotDurable, affects AffectedNodes::AllNodes, found by EqualReplicas | Acknowledgements, within 40;
     /// The log store loses its last durable entry in a power cut.
-    TornTail, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas, within 40;
+    TornTail, affects AffectedNodes::AllNodes, found by Acknowledgements | EqualReplicas, within 40;
     /// The commit index survives a power cut, but its entries do not.
-    CommittedAheadOfLog, affects AffectedNodes::Everybody, found by EqualReplicas | Acknowledgements or stopped by "is known to be committed", within 100;
+    CommittedAheadOfLog, affects AffectedNodes::AllNodes, found by EqualReplicas | Acknowledgements or stopped by "is known to be committed", within 100;
     /// The log store ignores disk failures and continues.
-    SyncErrorSwallowed, affects AffectedNodes::Everybody, found by Acknowledgements | EqualReplicas, within 300;
+    SyncErrorSwallowed, affects AffectedNodes::AllNodes, found by Acknowledgements | EqualReplicas, within 300;
     /// The log of node 1 returns entries with a corrupt byte that no checksum detects.
     LogRot, affects AffectedNodes::Node(1), found by EqualReplicas, within 20;
     /// The disk of node 1 silently loses an unspent output at each flush.
     LoseLiveOutput, affects AffectedNodes::Node(1), found by EqualReplicas | Acknowledgements, within 40;
     /// Ledger snapshots omit the table of sequenced transactions.
-    SnapshotForgetsTransactions, affects AffectedNodes::Everybody, found by EqualReplicas | OneOutcome, within 60;
+    SnapshotForgetsTransactions, affects AffectedNodes::AllNodes, found by EqualReplicas | OneOutcome, within 60;
     /// A snapshot claims to be newer than its content.
-    SnapshotAheadOfContent, affects AffectedNodes::Everybody, found by EqualReplicas or stopped by "but was promised", within 60;
+    SnapshotAheadOfContent, affects AffectedNodes::AllNodes, found by EqualReplicas or stopped by "but was promised", within 60;
     /// A snapshot hashes files without verifying them, so its manifest matches their corruption.
-    SnapshotHashesCorruptFiles, affects AffectedNodes::Everybody, found by EqualReplicas, within 200;
+    SnapshotHashesCorruptFiles, affects AffectedNodes::AllNodes, found by EqualReplicas, within 200;
     /// Installing a snapshot does not delete the rows that are absent from the snapshot.
-    RestoreKeepsOldRows, affects AffectedNodes::Everybody, found by EqualReplicas or stopped by "do not add up to the head", within 60;
+    RestoreKeepsOldRows, affects AffectedNodes::AllNodes, found by EqualReplicas or stopped by "do not add up to the head", within 60;
     /// Node 2 loses its disk at every crash, and rejoins with the same node id.
-    WipedNodeRejoins, affects AffectedNodes::Nobody, found by Acknowledgements | EqualReplicas, within 100;
+    WipedNodeRejoins, affects AffectedNodes::NoNodes, found by Acknowledgements | EqualReplicas, within 100;
     /// Node 2 rejoins after each restart with a rolled-back disk, as if restored from an old backup.
-    RolledBackNodeRejoins, affects AffectedNodes::Nobody, found by Acknowledgements | EqualReplicas, within 60;
+    RolledBackNodeRejoins, affects AffectedNodes::NoNodes, found by Acknowledgements | EqualReplicas, within 60;
     /// Validators certify every transaction, including invalid ones.
-    ValidatorApprovesAll, affects AffectedNodes::Nobody, found by Authority | Outcomes, within 40;
+    ValidatorApprovesAll, affects AffectedNodes::NoNodes, found by Authority | Outcomes, within 40;
     /// Validators give each transaction the verdict of the preceding transaction.
-    ShiftedVerdicts, affects AffectedNodes::Nobody, found by Authority | Outcomes, within 40;
+    ShiftedVerdicts, affects AffectedNodes::NoNodes, found by Authority | Outcomes, within 40;
     /// A prover stops attesting after a pause, without an alarm.
-    ProverHangsAfterPause, affects AffectedNodes::Nobody, found by Recovery under StallProver, within 20;
+    ProverHangsAfterPause, affects AffectedNodes::NoNodes, found by Recovery under StallProver, within 20;
     /// Linearizable reads are served from the replica's local state, which may be stale.
-    ReadLocally, affects AffectedNodes::Nobody, found by RealTime, within 20;
+    ReadLocally, affects AffectedNodes::NoNodes, found by RealTime, within 20;
     /// Reads that require a minimum log position do not wait for the replica to reach it.
-    ReadTooEarly, affects AffectedNodes::Nobody, found by Reads, within 60;
+    ReadTooEarly, affects AffectedNodes::NoNodes, found by Reads, within 60;
     /// Reads occasionally omit an output.
-    ReadMissesOutput, affects AffectedNodes::Nobody, found by Reads, within 10;
+    ReadMissesOutput, affects AffectedNodes::NoNodes, found by Reads, within 10;
     /// An acknowledged outcome is occasionally altered on its way to the client.
-    GarbleAnswer, affects AffectedNodes::Nobody, found by Acknowledgements, within 10;
+    GarbleAnswer, affects AffectedNodes::NoNodes, found by Acknowledgements, within 10;
     /// A client occasionally receives a refusal for a transaction that took effect.
-    RefuseWhatHappened, affects AffectedNodes::Nobody, found by Authority | Acknowledgements, within 10;
+    RefuseWhatHappened, affects AffectedNodes::NoNodes, found by Authority | Acknowledgements, within 10;
 }
 
 impl PlantedBug {
@@ -123,8 +123,8 @@ impl PlantedBug {
     #[must_use]
     pub fn affects(self, node: NodeId) -> bool {
         match self.affected_nodes() {
-            AffectedNodes::Nobody => false,
-            AffectedNodes::Everybody => true,
+            AffectedNodes::NoNodes => false,
+            AffectedNodes::AllNodes => true,
             AffectedNodes::Node(affected) => affected == node,
         }
     }

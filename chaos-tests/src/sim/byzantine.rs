@@ -12,42 +12,42 @@ use tokio::time::sleep;
 use validator::ValidatorService;
 use validator::message::ValidateReply;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::bugs::PlantedBug;
 
 /// The way in which a Byzantine validator falsifies its verdicts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ValidatorLie {
+pub enum ByzantineValidator {
     /// The validator approves every transaction.
     ApproveAll,
     /// The validator gives each transaction the verdict of the previous transaction.
-    Shift,
+    ShiftVerdicts,
 }
 
-impl ValidatorLie {
+impl ByzantineValidator {
     pub(super) fn of(bug: PlantedBug) -> Option<Self> {
         let behaviours =
-            [(PlantedBug::ValidatorApprovesAll, Self::ApproveAll), (PlantedBug::ShiftedVerdicts, Self::Shift)];
+            [(PlantedBug::ValidatorApprovesAll, Self::ApproveAll), (PlantedBug::ShiftedVerdicts, Self::ShiftVerdicts)];
         behaviours.into_iter().find(|(with, _)| *with == bug).map(|(_, lie)| lie)
     }
 
     fn falsify(self, verdicts: &[bool]) -> Vec<bool> {
         match self {
             Self::ApproveAll => vec![true; verdicts.len()],
-            Self::Shift => [true].iter().chain(verdicts).take(verdicts.len()).copied().collect(),
+            Self::ShiftVerdicts => [true].iter().chain(verdicts).take(verdicts.len()).copied().collect(),
         }
     }
 }
 
 /// A validator that validates correctly and then signs falsified verdicts.
 #[derive(Clone)]
-pub(super) struct LyingValidator {
+pub(super) struct ByzantineValidatorService {
     pub(super) service: ValidatorService,
     pub(super) key: SigningKey,
-    pub(super) lie: ValidatorLie,
+    pub(super) lie: ByzantineValidator,
 }
 
-impl LyingValidator {
+impl ByzantineValidatorService {
     fn falsify(&self, reply: ValidateReply) -> ValidateReply {
         let found = reply.certificate.attested.verdicts;
         let verdicts: Vec<bool> = (0..found.len()).map(|index| found.passed(index).unwrap_or(false)).collect();
@@ -59,7 +59,7 @@ impl LyingValidator {
     }
 }
 
-impl Service for LyingValidator {
+impl Service for ByzantineValidatorService {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let validator = self.clone();
         Box::pin(async move {
@@ -77,24 +77,24 @@ impl Service for LyingValidator {
 }
 
 /// The interval between two forged attestations.
-const LYING_INTERVAL: Duration = Duration::from_millis(250);
+const FORGERY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A Byzantine prover that checks nothing. It copies an honest prover's attestation, falsifies part of it, and signs it
 /// with its own key as part of its own chain, so that the ledger has to accept it.
-pub(super) struct LyingProver {
+pub(super) struct ByzantineProver {
     pub(super) client: Client,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     /// The honest prover whose attestations are copied and falsified.
     pub(super) honest: Option<Party>,
     pub(super) key: SigningKey,
 }
 
-impl LyingProver {
+impl ByzantineProver {
     /// Submits forged attestations until it is stopped. Each round reads from the ledger which of them have been
     /// sequenced.
     pub(super) async fn run(self) {
         loop {
-            sleep(LYING_INTERVAL).await;
+            sleep(FORGERY_INTERVAL).await;
             // a failed attempt is repeated in the next round
             drop(self.lie().await);
         }

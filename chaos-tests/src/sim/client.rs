@@ -18,7 +18,7 @@ use sequencer::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::Property;
-use crate::history::{ClientCall, Level, ReadResult, ReportedOutcome, Ticket};
+use crate::history::{ClientCall, ConsistencyLevel, OperationId, ReadResult, ReportedOutcome};
 use crate::sim::access::SimNodeApi;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::clock::NodeClock;
@@ -141,7 +141,7 @@ impl SimClient {
         }
     }
 
-    async fn submit_with_retries(&self, ticket: Ticket, members: &[Bytes]) {
+    async fn submit_with_retries(&self, ticket: OperationId, members: &[Bytes]) {
         for _ in 0..ATTEMPTS_MAX {
             let node = self.some_node();
             let time_limit = self.world.pause(&(Duration::from_millis(100)..=ATTEMPT_TIMEOUT));
@@ -153,7 +153,7 @@ impl SimClient {
     }
 
     /// Submits through the library, which retries; gives up after a random time.
-    async fn submit_through(&self, library: &Library, ticket: Ticket, members: &[Bytes]) {
+    async fn submit_through(&self, library: &Library, ticket: OperationId, members: &[Bytes]) {
         let time_limit = self.world.pause(&(Duration::from_millis(100)..=2 * LIBRARY_DEADLINE));
         let members = decoded(members);
         let submitted = async {
@@ -173,7 +173,7 @@ impl SimClient {
     }
 
     /// Sends a submission to `node` once. Returns whether the outcomes of all its transactions are now known.
-    async fn attempt(&self, node: NodeId, ticket: Ticket, members: &[Bytes], time_limit: Duration) -> bool {
+    async fn attempt(&self, node: NodeId, ticket: OperationId, members: &[Bytes], time_limit: Duration) -> bool {
         let asked = members.to_vec();
         // The node's deadline is slightly shorter than the client's, so that the node sometimes responds with
         // "unknown".
@@ -222,17 +222,17 @@ impl SimClient {
     async fn read(&self) {
         let party = self.market.some_holder();
         let level = match self.world.between(0..=9) {
-            0 => Level::Local,
-            1 => Level::AtLeast(self.market.seen_size()),
-            _ => Level::Linearizable,
+            0 => ConsistencyLevel::Local,
+            1 => ConsistencyLevel::AtLeast(self.market.seen_size()),
+            _ => ConsistencyLevel::Linearizable,
         };
         let ticket = self.history.invoke(self.number, ClientCall::Read { party, level, found: None });
         let consistency = match level {
-            Level::Local => Freshness::Local,
-            Level::AtLeast(_) if self.bug == Some(PlantedBug::ReadTooEarly) => Freshness::Local,
-            Level::AtLeast(size) => Freshness::AtLeast(size),
-            Level::Linearizable if self.bug == Some(PlantedBug::ReadLocally) => Freshness::Local,
-            Level::Linearizable => Freshness::Linearizable,
+            ConsistencyLevel::Local => Freshness::Local,
+            ConsistencyLevel::AtLeast(_) if self.bug == Some(PlantedBug::ReadTooEarly) => Freshness::Local,
+            ConsistencyLevel::AtLeast(size) => Freshness::AtLeast(size),
+            ConsistencyLevel::Linearizable if self.bug == Some(PlantedBug::ReadLocally) => Freshness::Local,
+            ConsistencyLevel::Linearizable => Freshness::Linearizable,
         };
         let read = move |replica| holdings(replica, party, consistency);
         let served = self.ask(self.some_node(), &[], ATTEMPT_TIMEOUT, read).await;
@@ -296,11 +296,11 @@ impl SimClient {
         }
     }
 
-    fn invoke_issue(&self) -> (Ticket, Vec<Bytes>) {
+    fn invoke_issue(&self) -> (OperationId, Vec<Bytes>) {
         self.invoke_submission(&self.market.issue())
     }
 
-    fn invoke_submission(&self, issue: &ledger::transaction::Transaction) -> (Ticket, Vec<Bytes>) {
+    fn invoke_submission(&self, issue: &ledger::transaction::Transaction) -> (OperationId, Vec<Bytes>) {
         let members = vec![Bytes::from(issue.encode())];
         let call = ClientCall::Submission { members: members.clone(), ids: vec![issue.id()], answers: vec![None] };
         (self.history.invoke(self.number, call), members)

@@ -24,15 +24,15 @@ use seams::{Address, TaskGroup};
 use sequencer::{NodeId, RaftRole};
 use state::FlushSize;
 
-use crate::history::Ticket;
+use crate::history::OperationId;
 use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
-use crate::sim::byzantine::ValidatorLie;
+use crate::sim::byzantine::ByzantineValidator;
 use crate::sim::clock::NodeClock;
 use crate::sim::delay::ResponseDelay;
 use crate::sim::disk::SimDisk;
-use crate::sim::foreign_nodes::Strays;
-use crate::sim::governors::{Appointment, Governors};
+use crate::sim::foreign_nodes::ForeignNodes;
+use crate::sim::governors::{AppointmentTime, Governors};
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::recorder::Recorder;
@@ -41,7 +41,7 @@ use crate::sim::world::Simulation;
 use crate::workload::decoded;
 
 /// Number of spare nodes, which can replace others.
-const SPARES: u64 = 3;
+const SPARE_NODES: u64 = 3;
 /// Number of addresses that no node has at first.
 const SPARE_ADDRESSES: u64 = 2;
 
@@ -64,7 +64,7 @@ pub enum ProverBehaviour {
     /// The prover is honest, but an attacker falsifies the responses that it receives from every node.
     Deceived,
     /// The prover is Byzantine and signs false attestations.
-    Lying,
+    Byzantine,
 }
 
 /// The parts and settings of a cluster.
@@ -97,11 +97,11 @@ pub struct ClusterOptions {
     /// The initial protocol version.
     pub protocol: Protocol,
     /// The Byzantine behaviour of the first validator, or `None` if it is honest.
-    pub lie: Option<ValidatorLie>,
+    pub lie: Option<ByzantineValidator>,
     /// How many certificates a bundle needs.
     pub certificates: u16,
     /// When governors are appointed, if ever.
-    pub appointment: Option<Appointment>,
+    pub appointment: Option<AppointmentTime>,
     /// The keys that an attacker has stolen.
     pub stolen: Vec<StolenKey>,
     /// A bug injected into the simulated environment, to test that the checks detect it.
@@ -122,7 +122,7 @@ struct SimClusterInner {
     nodes: BTreeMap<NodeId, NodeHost>,
     validators: Vec<ValidatorMachine>,
     stopped: Mutex<BTreeMap<NodeId, String>>,
-    strays: Strays,
+    strays: ForeignNodes,
     /// The nodes that are currently in service.
     serving: Mutex<BTreeSet<NodeId>>,
     spare: Mutex<Vec<NodeId>>,
@@ -200,9 +200,9 @@ impl SimCluster {
             world: world.clone(),
             network: network.clone(),
             identity: LedgerIdentity { cluster: ClusterId::of_name(CLUSTER_NAME), group: 0 },
-            nodes: (1..=options.nodes + SPARES).map(|id| (id, machine(id))).collect(),
+            nodes: (1..=options.nodes + SPARE_NODES).map(|id| (id, machine(id))).collect(),
             serving: Mutex::new((1..=options.nodes).collect()),
-            spare: Mutex::new((options.nodes + 1..=options.nodes + SPARES).rev().collect()),
+            spare: Mutex::new((options.nodes + 1..=options.nodes + SPARE_NODES).rev().collect()),
             replacing: AtomicBool::new(false),
             leaving: Mutex::default(),
             governors: options.appointment.map(|_| Governors::new(world.branch())),
@@ -211,7 +211,7 @@ impl SimCluster {
             validators: (1..=options.validators).map(validator).collect(),
             observations: observations.clone(),
             stopped: Mutex::default(),
-            strays: Strays::new(world, network),
+            strays: ForeignNodes::new(world, network),
             options,
         }))
     }
@@ -272,7 +272,7 @@ impl SimCluster {
 
     /// Returns every address that a node can have, including the spare addresses.
     pub(super) fn node_addresses(&self) -> Vec<Address> {
-        (1..=self.0.options.nodes + SPARES + SPARE_ADDRESSES).map(first_address).collect()
+        (1..=self.0.options.nodes + SPARE_NODES + SPARE_ADDRESSES).map(first_address).collect()
     }
 
     /// Assigns a stopped node a new address for its next start.
@@ -300,7 +300,7 @@ impl SimCluster {
     }
 
     /// The processes on the network that are not this cluster's nodes.
-    pub(super) fn strays(&self) -> &Strays {
+    pub(super) fn strays(&self) -> &ForeignNodes {
         &self.0.strays
     }
 
@@ -379,7 +379,7 @@ impl SimCluster {
     /// Returns the submissions whose outcome is unknown but can still be resolved. This excludes submissions that
     /// expired before the start of the retained history.
     #[must_use]
-    pub fn unresolved(&self, history: &Recorder) -> Vec<(Ticket, Vec<Bytes>)> {
+    pub fn unresolved(&self, history: &Recorder) -> Vec<(OperationId, Vec<Bytes>)> {
         let unknown = history.unknown();
         let forgotten = if unknown.is_empty() { LogTime::ZERO } else { self.forgotten_until() };
         unknown.into_iter().filter(|(_, members)| !expired_by(members, forgotten)).collect()

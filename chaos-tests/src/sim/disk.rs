@@ -25,7 +25,7 @@ use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// The size that every scrub item reports, so that scrubbing takes some virtual time.
-const SCRUBBED_BYTES: u64 = 1 << 20;
+const SCRUB_ITEM_BYTES: u64 = 1 << 20;
 
 /// One node's storage. Clones are the same disk.
 #[derive(Debug, Clone)]
@@ -38,13 +38,13 @@ pub struct SimDisk {
 
 /// The kind of unsynced write during which a power cut is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum CrashPoint {
     /// The next write of any kind.
     AnyWrite,
     /// The next write of a Raft vote.
     Vote,
     /// A truncation of the log, or a purge of its beginning.
-    Cut,
+    TruncateOrPurge,
 }
 
 /// A part of a disk.
@@ -312,11 +312,13 @@ impl SimDisk {
 
     /// Whether the disk has an unsynced write of the kind that `crash_point` selects.
     #[must_use]
-    pub fn has_unsynced(&self, moment: Moment) -> bool {
+    pub fn has_unsynced(&self, moment: CrashPoint) -> bool {
         match moment {
-            Moment::AnyWrite => self.log.has_unsynced(|_| true) || self.kv.has_unsynced(),
-            Moment::Vote => self.log.has_unsynced(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })),
-            Moment::Cut => self.log.has_unsynced(|op| matches!(op, LogOp::TruncateFrom(_) | LogOp::PurgeThrough(_))),
+            CrashPoint::AnyWrite => self.log.has_unsynced(|_| true) || self.kv.has_unsynced(),
+            CrashPoint::Vote => self.log.has_unsynced(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })),
+            CrashPoint::TruncateOrPurge => {
+                self.log.has_unsynced(|op| matches!(op, LogOp::TruncateFrom(_) | LogOp::PurgeThrough(_)))
+            }
         }
     }
 

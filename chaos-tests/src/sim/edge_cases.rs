@@ -10,7 +10,7 @@ use seams::Address;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 use crate::sim::options::SimulationOptions;
@@ -18,16 +18,16 @@ use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::swaps::recorded_client;
 use crate::sim::world::Simulation;
-use crate::workload::{EdgeCase, EdgeClient, Unfinished};
+use crate::workload::{EdgeCase, EdgeCaseFault, EdgeClient};
 
 /// Distinguishes this module's random stream from the others of the same seed.
-const STREAM: u64 = u64::from_be_bytes(*b"extremes");
+const RNG_STREAM: u64 = u64::from_be_bytes(*b"extremes");
 /// The edge-case client's id in the recorded history.
-const CLIENT: u64 = 101;
+const CLIENT_ID: u64 = 101;
 /// The share of ledgers with provers or pruning that get the client, in thousandths.
 const CLIENT_PER_MILLE: u32 = 600;
 /// The share of provers that are slow, in thousandths.
-const SLOW_PER_MILLE: u32 = 400;
+const SLOW_PROVER_PER_MILLE: u32 = 400;
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(2_000);
 /// How long a slow prover runs between two pauses.
 const TIME_SLICE: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(200);
@@ -38,7 +38,7 @@ const LONG_PAUSE: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::
 /// The edge conditions that were drawn for one seed.
 #[derive(Debug)]
 pub(super) struct EdgeConditions {
-    dice: Dice,
+    dice: SeededRng,
     client: Option<EdgeClient>,
     may_slow_provers: bool,
 }
@@ -51,10 +51,10 @@ impl EdgeConditions {
         cluster: &SimCluster,
         history: &Recorder,
     ) -> Self {
-        let dice = Dice::new(options.seed ^ STREAM);
+        let dice = SeededRng::new(options.seed ^ RNG_STREAM);
         let has_client = dice.chance(CLIENT_PER_MILLE) && (!cluster.provers().is_empty() || cluster.forgets());
         let client = has_client.then(|| {
-            let client = recorded_client(world, network, cluster, history, (CLIENT, &address()));
+            let client = recorded_client(world, network, cluster, history, (CLIENT_ID, &address()));
             let client = client.entropy(Arc::new(dice.branch())).connect().expect("a cluster has nodes");
             EdgeClient::new(client, dice.branch())
         });
@@ -77,7 +77,7 @@ impl EdgeConditions {
                 let _elapsed = timeout(length, submitting).await;
             }));
         }
-        for number in (0..provers.count()).filter(|_| may_slow_provers && dice.chance(SLOW_PER_MILLE)) {
+        for number in (0..provers.count()).filter(|_| may_slow_provers && dice.chance(SLOW_PROVER_PER_MILLE)) {
             world.tally("a prover is slow");
             let (provers, dice) = (provers.clone(), dice.branch());
             tasks.push(tokio::spawn(async move {
@@ -93,19 +93,19 @@ fn address() -> Address {
     Address::new("edge-cases:1")
 }
 
-async fn submit_cases(world: Simulation, mut client: EdgeClient, dice: Dice) {
+async fn submit_cases(world: Simulation, mut client: EdgeClient, dice: SeededRng) {
     while let Some(&case) = dice.pick(&EdgeCase::ALL) {
         match Box::pin(client.run(case)).await {
             Ok(()) => world.tally(case.label()),
-            Err(Unfinished::Interrupted) => {}
-            Err(Unfinished::Violated(found)) => world.violation(found.property, format!("{case:?}: {}", found.what)),
+            Err(EdgeCaseFault::Interrupted) => {}
+            Err(EdgeCaseFault::Violated(found)) => world.violation(found.property, format!("{case:?}: {}", found.what)),
         }
         sleep(dice.pause(&THINK_TIME)).await;
     }
 }
 
 /// Throttles a prover, with an occasional long pause.
-async fn slow_down(provers: &Provers, number: usize, dice: &Dice) {
+async fn slow_down(provers: &Provers, number: usize, dice: &SeededRng) {
     loop {
         sleep(dice.pause(&TIME_SLICE)).await;
         if provers.suspend(number) {

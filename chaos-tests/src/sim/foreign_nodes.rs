@@ -17,7 +17,7 @@ use crate::sim::world::{Simulation, TraceEvent};
 
 /// The identity, options and disk with which a foreign node starts.
 #[derive(Debug, Clone)]
-pub(super) struct StrayOptions {
+pub(super) struct ForeignNodeOptions {
     pub(super) identity: NodeIdentity,
     pub(super) replica: ReplicaOptions,
     pub(super) disk: SimDisk,
@@ -28,7 +28,7 @@ pub(super) struct StrayOptions {
 
 /// A foreign node that has started.
 #[derive(Debug, Clone)]
-pub(super) struct Stray {
+pub(super) struct ForeignNode {
     pub(super) group: TaskGroup,
     pub(super) replica: Replica,
     address: Address,
@@ -37,27 +37,27 @@ pub(super) struct Stray {
 
 /// The foreign nodes of a simulation.
 #[derive(Debug)]
-pub(super) struct Strays {
+pub(super) struct ForeignNodes {
     world: Simulation,
     network: SimNetwork,
-    state: Mutex<StraysState>,
+    state: Mutex<ForeignNodesState>,
 }
 
 #[derive(Debug, Default)]
-struct StraysState {
+struct ForeignNodesState {
     started: u64,
     running: BTreeMap<Address, (u64, TaskGroup, SimDisk)>,
 }
 
-impl Strays {
+impl ForeignNodes {
     pub(super) fn new(world: &Simulation, network: &SimNetwork) -> Self {
         Self { world: world.clone(), network: network.clone(), state: Mutex::default() }
     }
 
     /// Starts a foreign node, replacing any other foreign node at its address. No member may be running there. Returns
     /// `None` if the node was stopped while it was starting.
-    pub(super) async fn start(&self, options: StrayOptions) -> Option<Result<Stray, ReplicaFault>> {
-        let StrayOptions { identity, replica, disk, is_confined } = options;
+    pub(super) async fn start(&self, options: ForeignNodeOptions) -> Option<Result<ForeignNode, ReplicaFault>> {
+        let ForeignNodeOptions { identity, replica, disk, is_confined } = options;
         let (address, group) = (replica.peers.address.clone(), TaskGroup::new());
         self.end_at(&address);
         let number = {
@@ -88,11 +88,11 @@ impl Strays {
             Ok(replica) => self.network.join_as(identity, address.clone(), group.clone(), Arc::new(replica.clone())),
             Err(_) => self.end_at(&address),
         }
-        Some(started.map(|replica| Stray { group, replica, address, number }))
+        Some(started.map(|replica| ForeignNode { group, replica, address, number }))
     }
 
     /// Whether a foreign node is still running.
-    pub(super) fn runs(&self, stray: &Stray) -> bool {
+    pub(super) fn runs(&self, stray: &ForeignNode) -> bool {
         self.runs_at(&stray.address, stray.number)
     }
 
@@ -111,7 +111,7 @@ impl Strays {
     }
 
     /// Cuts the power of a foreign node. Returns whether it was running.
-    pub(super) fn end(&self, stray: &Stray) -> bool {
+    pub(super) fn end(&self, stray: &ForeignNode) -> bool {
         let runs = self.runs(stray);
         if runs {
             self.end_at(&stray.address);

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use self::sustained::WindowPlan;
 use crate::check::Property;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::cluster::SimCluster;
-use crate::sim::disk::{DiskConditions, DiskPart, Moment};
+use crate::sim::disk::{CrashPoint, DiskConditions, DiskPart};
 use crate::sim::fault::SimFault;
 use crate::sim::network::{NetworkConditions, SimNetwork};
 use crate::sim::operator::Operator;
@@ -35,23 +35,23 @@ const KIND_PER_MILLE: u32 = 700;
 /// Share of seeds in which one-way faults affect connections instead of messages, in thousandths.
 const BLOCKING_PER_MILLE: u32 = 400;
 /// Shortest pause between two faults, in milliseconds.
-const PAUSE_MIN: u64 = 20;
+const PAUSE_MILLIS_MIN: u64 = 20;
 /// Longest pause between two faults, in milliseconds; each seed draws its own. Short enough that 2,000 seeds have 60,000
 /// faults with an effect, and long enough that clients make progress.
-const PAUSE_MAX: RangeInclusive<u64> = 350..=1_000;
+const PAUSE_MILLIS_MAX: RangeInclusive<u64> = 350..=1_000;
 /// The range from which a seed draws the relative frequency of each of its fault kinds.
-const SHARE: RangeInclusive<u64> = 1..=5;
+const KIND_WEIGHTS: RangeInclusive<u64> = 1..=5;
 /// How long replacing a node may take when no other fault is active.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which the simulated operator checks why a node is not catching up.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(6);
+pub(super) const OPERATOR_CHECK_INTERVAL: Duration = Duration::from_secs(6);
 /// How long the cluster tries to make a change of the configuration.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum time that a crash waits for its trigger condition, in milliseconds.
 const TRIGGER_WAIT_MILLIS: u64 = 1_500;
 /// The range of the total number of task polls after which a node crashes. Most nodes reach that number within
 /// `TRIGGER_WAIT_MILLIS`.
-const TURNS: RangeInclusive<u64> = 1..=3_000;
+const POLLS_BEFORE_CRASH: RangeInclusive<u64> = 1..=3_000;
 
 /// A fault of the schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +72,7 @@ pub type FaultSchedule = Arc<Mutex<Vec<ScheduledFault>>>;
 #[derive(Debug, Clone)]
 pub struct SimNemesis {
     world: Simulation,
-    dice: Dice,
+    dice: SeededRng,
     network: SimNetwork,
     cluster: SimCluster,
     provers: Provers,
@@ -91,12 +91,12 @@ pub struct SimNemesis {
 
 /// Share of jumps that are large, up to `LARGE_JUMP_MILLIS_MAX` (two days), in thousandths. Applies only to the one
 /// clock that may be arbitrarily wrong.
-const FAR_PER_MILLE: u32 = 600;
+const LARGE_JUMP_PER_MILLE: u32 = 600;
 /// The largest clock offset on a ledger that prunes its history, in milliseconds, except for the one clock that may be
 /// arbitrarily wrong. Log time follows these clocks, and such a ledger delays submissions if log time lags behind the
 /// clients' clocks by more than 5 s.
 const OFFSET_MILLIS_MAX: i64 = 7_500;
-const FAR_MILLIS: u64 = 2 * 86_400_000;
+const LARGE_JUMP_MILLIS_MAX: u64 = 2 * 86_400_000;
 
 impl SimNemesis {
     /// Draws the kinds of faults and their frequencies.
@@ -114,7 +114,7 @@ impl SimNemesis {
         let of_clusters = SimFault::value_variants().iter().copied().filter(|kind| kind.suits_any_cluster());
         // A seed uses only one of the two one-way faults. A separate random stream chooses it, so that the schedules of
         // regression seeds do not change.
-        let blocks = Dice::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
+        let blocks = SeededRng::new(options.seed.swap_bytes()).chance(BLOCKING_PER_MILLE);
         let unused = if blocks { SimFault::CutOneWay } else { SimFault::BlockConnections };
         let mut drawn: Vec<SimFault> =
             of_clusters.filter(|kind| *kind != unused && dice.chance(KIND_PER_MILLE)).collect();
@@ -122,12 +122,12 @@ impl SimNemesis {
             drawn.clone_from(&options.kinds);
         }
         let applicable = drawn.into_iter().filter(|kind| applies_to(*kind, cluster, provers));
-        let kinds = applicable.flat_map(|kind| (0..dice.between(SHARE)).map(move |_| kind)).collect();
+        let kinds = applicable.flat_map(|kind| (0..dice.between(KIND_WEIGHTS)).map(move |_| kind)).collect();
         let mut addresses = cluster.addresses();
         addresses.extend_from_slice(others);
         Self {
             world: world.clone(),
-            pause_max: dice.between(PAUSE_MAX),
+            pause_max: dice.between(PAUSE_MILLIS_MAX),
             dice,
             network: network.clone(),
             cluster: cluster.clone(),
@@ -144,7 +144,7 @@ impl SimNemesis {
     /// Causes faults until this virtual time, then repairs everything and starts all processes.
     pub async fn run(self, until: Duration) {
         for number in 0.. {
-            sleep(Duration::from_millis(self.dice.between(PAUSE_MIN..=self.pause_max))).await;
+            sleep(Duration::from_millis(self.dice.between(PAUSE_MILLIS_MIN..=self.pause_max))).await;
             if self.world.now() >= until {
                 break;
             }
@@ -163,7 +163,7 @@ impl SimNemesis {
     }
 
     /// Injects one fault on behalf of another nemesis. Returns whether the fault took effect immediately.
-    pub(super) fn cause_one(self, kind: SimFault, dice: Dice, until: Duration) -> bool {
+    pub(super) fn cause_one(self, kind: SimFault, dice: SeededRng, until: Duration) -> bool {
         applies_to(kind, &self.cluster, &self.provers) && Self { dice, until, ..self }.cause(kind)
     }
 
@@ -198,10 +198,10 @@ impl SimNemesis {
     /// Waits until no node is being replaced.
     async fn await_replacement(&self) {
         let deadline = self.world.now() + REPLACEMENT_TIMEOUT;
-        let mut look_due = self.world.now() + LOOK_INTERVAL;
+        let mut look_due = self.world.now() + OPERATOR_CHECK_INTERVAL;
         while self.cluster.is_replacing() {
             if self.world.now() > look_due {
-                look_due += LOOK_INTERVAL;
+                look_due += OPERATOR_CHECK_INTERVAL;
                 self.cluster.accept_offered_states().await;
             }
             if self.world.now() > deadline {
@@ -309,8 +309,8 @@ impl SimNemesis {
         let Some(id) = self.some_node().pop() else { return false };
         // Only one clock may be arbitrarily wrong, because log time follows the majority.
         let is_first = self.cluster.nodes().first() == Some(&id);
-        let far = is_first && self.dice.chance(FAR_PER_MILLE);
-        let range = if far { FAR_MILLIS } else { 10_000 };
+        let far = is_first && self.dice.chance(LARGE_JUMP_PER_MILLE);
+        let range = if far { LARGE_JUMP_MILLIS_MAX } else { 10_000 };
         let millis = i64::try_from(self.dice.between(0..=2 * range)).unwrap_or_default();
         let millis = millis.saturating_sub(i64::try_from(range).unwrap_or_default());
         self.cluster
@@ -419,8 +419,8 @@ impl SimNemesis {
     /// Waits for a write of a random kind, on one node or on whichever is first, and then crashes that node, or sometimes all.
     fn crash_in_write(&self) {
         let watched = if self.dice.chance(500) { self.some_node() } else { self.cluster.nodes() };
-        let moments = [Moment::AnyWrite, Moment::Vote, Moment::Cut];
-        let moment = self.dice.pick(&moments).copied().unwrap_or(Moment::AnyWrite);
+        let moments = [CrashPoint::AnyWrite, CrashPoint::Vote, CrashPoint::TruncateOrPurge];
+        let moment = self.dice.pick(&moments).copied().unwrap_or(CrashPoint::AnyWrite);
         let all = self.dice.chance(300);
         let nemesis = self.clone();
         drop(tokio::spawn(async move {
@@ -430,7 +430,7 @@ impl SimNemesis {
     }
 
     /// Waits for the first of these nodes that has an unsynced write of this kind.
-    async fn first_to_write(&self, watched: &[NodeId], moment: Moment) -> Option<NodeId> {
+    async fn first_to_write(&self, watched: &[NodeId], moment: CrashPoint) -> Option<NodeId> {
         let in_write = |id: &NodeId| self.cluster.disk(*id).has_unsynced(moment);
         let target = self.first(watched, in_write).await?;
         self.world.count_fault(&format!("a crash of node {target} in {moment:?}"));
@@ -453,7 +453,7 @@ impl SimNemesis {
 
     /// Suspends a node after a random number of polls, so that nothing changes there until its power is cut.
     fn crash_in_turn(&self) {
-        let turns = self.dice.between(TURNS);
+        let turns = self.dice.between(POLLS_BEFORE_CRASH);
         self.some_node().into_iter().for_each(|id| self.crash_after(id, turns));
     }
 
@@ -486,7 +486,7 @@ impl SimNemesis {
         let crashed = self.crash_for(voter, || self.short_downtime());
         let (nemesis, asks_first) = (self.clone(), if self.dice.chance(500) { left.to_vec() } else { right.to_vec() });
         drop(tokio::spawn(async move {
-            let Some(voter) = nemesis.first_to_write(&[voter], Moment::Vote).await else { return };
+            let Some(voter) = nemesis.first_to_write(&[voter], CrashPoint::Vote).await else { return };
             // the vote still reaches its candidate, but nothing from that candidate gets back
             let voter_address = nemesis.cluster.address(voter);
             for candidate in &asks_first {
@@ -507,10 +507,10 @@ impl SimNemesis {
         let is_cut = self.cut_between(&[self.cluster.address(old)], &addresses);
         let nemesis = self.clone();
         drop(tokio::spawn(async move {
-            let votes = |id: &NodeId| nemesis.cluster.disk(*id).has_unsynced(Moment::Vote);
+            let votes = |id: &NodeId| nemesis.cluster.disk(*id).has_unsynced(CrashPoint::Vote);
             let Some(candidate) = nemesis.first(&others, votes).await else { return };
             others.retain(|id| *id != candidate);
-            let Some(voter) = nemesis.first_to_write(&others, Moment::Vote).await else { return };
+            let Some(voter) = nemesis.first_to_write(&others, CrashPoint::Vote).await else { return };
             let address = |id| nemesis.cluster.address(id);
             nemesis.network.heal();
             for other in others.into_iter().chain([old]) {

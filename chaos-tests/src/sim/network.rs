@@ -21,7 +21,7 @@ use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, TaskGroup, T
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub(super) use self::identity::{NodeIdentity, Witnesses};
+pub(super) use self::identity::{InformedMembers, NodeIdentity};
 use crate::check::Property;
 use crate::impairments::FlowDirection;
 use crate::rng::lock;
@@ -71,7 +71,7 @@ struct SimNetworkState {
     /// Pairs in which the first address cannot open or use connections to the second.
     blocked: BTreeSet<(Address, Address)>,
     /// Addresses that can exchange messages only with the given members, even after the network heals.
-    confined: BTreeMap<Address, Witnesses>,
+    confined: BTreeMap<Address, InformedMembers>,
     conditions: NetworkConditions,
     /// Set once the faults have ended. Cutting a link after that is a bug in the simulator.
     is_repaired: bool,
@@ -81,7 +81,7 @@ struct SimNetworkState {
     links: SiteLinks,
     /// The addresses that are assigned to the sites in round-robin order. All other addresses are at the first site.
     placed: Vec<Address>,
-    shaping: shaping::Shaping,
+    shaping: shaping::TrafficShaping,
     link_activities: BTreeMap<u64, LinkActivity>,
 }
 
@@ -114,7 +114,7 @@ impl SimNetwork {
             streams_opened: 0,
             links: SiteLinks::default(),
             placed: Vec::new(),
-            shaping: shaping::Shaping::default(),
+            shaping: shaping::TrafficShaping::default(),
             link_activities: BTreeMap::new(),
         };
         Self(Arc::new(SimNetworkInner {
@@ -144,7 +144,7 @@ impl SimNetwork {
     }
 
     /// Restricts an address to exchanging messages with `informed_members`, until its process leaves the network.
-    pub(super) fn confine(&self, address: Address, witnesses: Witnesses) {
+    pub(super) fn confine(&self, address: Address, witnesses: InformedMembers) {
         self.state().confined.insert(address, witnesses);
     }
 
@@ -210,7 +210,7 @@ impl SimNetwork {
     fn check_faults_allowed(&self, from: &Address, to: &Address) {
         if self.state().is_repaired {
             let what = format!("the simulation itself cuts {from} -> {to} when faults are over");
-            self.0.world.violation(Property::Soundness, what);
+            self.0.world.violation(Property::NoUnexpectedExits, what);
         }
     }
 
@@ -235,7 +235,7 @@ impl SimNetwork {
     pub fn heal(&self) {
         self.state().cuts.clear();
         self.state().blocked.clear();
-        self.state().shaping = shaping::Shaping::default();
+        self.state().shaping = shaping::TrafficShaping::default();
         self.0.changes.send_modify(|changes| *changes += 1);
     }
 

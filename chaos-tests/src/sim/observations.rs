@@ -12,7 +12,7 @@ use sequencer::{Applied, NodeId};
 use state::{BatchRecord, StateFault};
 
 use crate::check::governance::GovernanceModel;
-use crate::check::replay::OrderReplay;
+use crate::check::replay::LogReplay;
 use crate::check::{OrderedBatch, Property, PropertyViolation};
 use crate::rng::lock;
 use crate::sim::recorder::Recorder;
@@ -36,7 +36,7 @@ pub struct Observations {
 /// contradicts it.
 #[derive(Debug)]
 struct ReplayProgress {
-    model: Option<OrderReplay>,
+    model: Option<LogReplay>,
     governance: Option<GovernanceModel>,
     next: u64,
 }
@@ -45,11 +45,8 @@ impl Observations {
     /// Creates an empty set of observations.
     #[must_use]
     pub fn new(world: &Simulation, history: &Recorder) -> Self {
-        let replay = ReplayProgress {
-            model: Some(OrderReplay::default()),
-            governance: Some(GovernanceModel::default()),
-            next: 1,
-        };
+        let replay =
+            ReplayProgress { model: Some(LogReplay::default()), governance: Some(GovernanceModel::default()), next: 1 };
         Self {
             world: world.clone(),
             history: history.clone(),

@@ -19,15 +19,15 @@ use seams::Address;
 use sequencer::{Applied, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::cluster::SimCluster;
-use crate::sim::foreign_nodes::{Stray, StrayOptions};
-use crate::sim::network::{NodeIdentity, SimNetwork, Witnesses};
+use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
+use crate::sim::network::{InformedMembers, NodeIdentity, SimNetwork};
 use crate::sim::world::Simulation;
 
 /// How long a foreign node runs, in milliseconds. `MOVE_DOWNTIME_MILLIS` is how long a node is down for a move.
-const STRAY_MILLIS: RangeInclusive<u64> = 200..=2_500;
-const MOVE_MILLIS: RangeInclusive<u64> = 1..=1_200;
+const FOREIGN_NODE_RUN_MILLIS: RangeInclusive<u64> = 200..=2_500;
+const MOVE_DOWNTIME_MILLIS: RangeInclusive<u64> = 1..=1_200;
 /// How long an operator waits for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,13 +35,13 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(super) struct Operator {
     world: Simulation,
-    dice: Dice,
+    dice: SeededRng,
     network: SimNetwork,
     cluster: SimCluster,
 }
 
 impl Operator {
-    pub(super) fn new(world: &Simulation, dice: Dice, network: &SimNetwork, cluster: &SimCluster) -> Self {
+    pub(super) fn new(world: &Simulation, dice: SeededRng, network: &SimNetwork, cluster: &SimCluster) -> Self {
         Self { world: world.clone(), dice, network: network.clone(), cluster: cluster.clone() }
     }
 
@@ -51,7 +51,7 @@ impl Operator {
         self.cluster.crash(id);
         self.cluster.relocate(id, address);
         self.world.count_fault(&format!("a move of node {id}"));
-        self.restart(id, MOVE_MILLIS).await
+        self.restart(id, MOVE_DOWNTIME_MILLIS).await
     }
 
     pub(super) async fn swap_addresses(self) -> Option<()> {
@@ -63,7 +63,7 @@ impl Operator {
             self.cluster.relocate(id, address);
         }
         self.world.count_fault(&format!("a swap of the addresses of nodes {one} and {other}"));
-        self.restart(one, MOVE_MILLIS).await;
+        self.restart(one, MOVE_DOWNTIME_MILLIS).await;
         self.restart(other, 0..=300).await
     }
 
@@ -91,14 +91,14 @@ impl Operator {
 
     /// Returns the options for starting a removed node on its old disk, at a free address. The node can reach all
     /// members, so Raft's own rules must protect those that do not yet know of its removal.
-    fn removed_node(&self, id: NodeId) -> Option<StrayOptions> {
+    fn removed_node(&self, id: NodeId) -> Option<ForeignNodeOptions> {
         let witnesses = self.witnesses(move |member| has_removed(member, id));
         let mut replica = self.options_at(id, self.cluster.address(id));
         let is_taken = self.cluster.nodes().iter().any(|other| self.cluster.address(*other) == replica.peers.address);
         if is_taken {
             replica.peers.address = self.free_address()?;
         }
-        (!self.cluster.disk(id).is_corrupt()).then_some(StrayOptions {
+        (!self.cluster.disk(id).is_corrupt()).then_some(ForeignNodeOptions {
             identity: NodeIdentity { witnesses: Some(witnesses), ..NodeIdentity::member(id) },
             replica,
             disk: self.cluster.disk(id).copy(&format!("removed-{id}")),
@@ -107,9 +107,9 @@ impl Operator {
     }
 
     /// Returns the running members whose replica satisfies `has_evidence`.
-    fn witnesses(&self, knows: impl Fn(&Replica) -> bool + Send + Sync + 'static) -> Witnesses {
+    fn witnesses(&self, knows: impl Fn(&Replica) -> bool + Send + Sync + 'static) -> InformedMembers {
         let cluster = self.cluster.clone();
-        Witnesses(Arc::new(move |address| cluster.replica_at(address).is_some_and(|member| knows(&member))))
+        InformedMembers(Arc::new(move |address| cluster.replica_at(address).is_some_and(|member| knows(&member))))
     }
 
     fn options_at(&self, id: NodeId, address: Address) -> ReplicaOptions {
@@ -119,10 +119,10 @@ impl Operator {
     }
 
     /// Runs a foreign node for a random time. Returns its exit reason if it stops by itself before then.
-    async fn let_run(&self, stray: &Stray) -> Option<String> {
+    async fn let_run(&self, stray: &ForeignNode) -> Option<String> {
         let replica = stray.replica.clone();
         let failed = stray.group.spawn(async move { replica.failed().await.to_string() });
-        let reason = timeout(Duration::from_millis(self.dice.between(STRAY_MILLIS)), failed).await;
+        let reason = timeout(Duration::from_millis(self.dice.between(FOREIGN_NODE_RUN_MILLIS)), failed).await;
         self.cluster.strays().end(stray);
         reason.ok()?.ok()
     }

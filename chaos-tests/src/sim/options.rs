@@ -7,7 +7,7 @@ use crate::sim::fault::SimFault;
 use crate::sim::stolen_keys::StolenKey;
 
 /// Default number of steps of a simulation.
-pub const STEPS: u32 = 32;
+pub const DEFAULT_STEPS: u32 = 32;
 
 /// The parameters of a simulation.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl SimulationOptions {
     pub fn new(seed: u64) -> Self {
         Self {
             seed,
-            steps: STEPS,
+            steps: DEFAULT_STEPS,
             desks: false,
             day: false,
             books: false,

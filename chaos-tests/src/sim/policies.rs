@@ -28,8 +28,8 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// The size of a clock jump in the script, in milliseconds. One jump exceeds the script's recovery delay, but counts
 /// for only half of that delay.
-const LEAP_MS: i64 = 3 * 3_600_000;
-const LONG_DELAY: Duration = Duration::from_secs(2 * 3_600);
+const CLOCK_JUMP_MS: i64 = 3 * 3_600_000;
+const LONG_RECOVERY_DELAY: Duration = Duration::from_secs(2 * 3_600);
 
 /// Makes a healthy cluster private, and exercises every guard of signing policies on it, regardless of the seed. The results are
 /// among the world's findings. The nodes must flush every few entries, so that a restart loads policies from disk.
@@ -54,7 +54,7 @@ pub async fn run_script(world: &Simulation, network: &SimNetwork, cluster: &SimC
 
 async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
     let mut dormant = Owner::new(connection);
-    dormant.recovery_delay = LONG_DELAY;
+    dormant.recovery_delay = LONG_RECOVERY_DELAY;
     dormant.rotate().await;
     let mut owner = Owner::new(connection);
     for step in OwnerStep::ALL {
@@ -75,7 +75,7 @@ async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
     dormant.start_recovery().await;
     for _ in 0..2 {
         dormant.try_completion().await;
-        cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(LEAP_MS, i64::MAX));
+        cluster.nodes().into_iter().for_each(|id| cluster.clock(id).jump(CLOCK_JUMP_MS, i64::MAX));
         sleep(SETTLING_TIME).await;
         connection.advance_log_time().await;
     }

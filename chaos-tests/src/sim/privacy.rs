@@ -24,7 +24,7 @@ use seams::{Address, Clock};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::Property;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
@@ -37,7 +37,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const STREAM_TIME: Duration = Duration::from_secs(3);
 /// The time limit for making a ledger private, including retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-const PASS_VALIDITY_MS: u64 = 60_000;
+const CREDENTIAL_VALIDITY_MS: u64 = 60_000;
 
 /// Makes the ledger private after a pause, at whichever node leads.
 pub(super) async fn make_private(cluster: SimCluster, pause: Duration) {
@@ -106,13 +106,13 @@ pub(super) struct Outsider {
     network: SimNetwork,
     cluster: SimCluster,
     observations: Observations,
-    dice: Arc<Dice>,
+    dice: Arc<SeededRng>,
     key: SigningKey,
-    answers: Arc<Mutex<Vec<NamedAnswer>>>,
+    answers: Arc<Mutex<Vec<NamedResponse>>>,
 }
 
 /// The name of an RPC method, and one encoded response message.
-type NamedAnswer = (&'static str, Vec<u8>);
+type NamedResponse = (&'static str, Vec<u8>);
 type Call<T> = BoxFuture<'static, Result<T, Problem>>;
 
 impl Outsider {
@@ -207,7 +207,8 @@ impl Outsider {
     /// `victim`.
     fn passes(&self, victim: Party) -> Option<Vec<Bytes>> {
         let registry = self.cluster.replicas().first()?.1.state().registry()?;
-        let valid_until = LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis() + PASS_VALIDITY_MS);
+        let valid_until =
+            LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis() + CREDENTIAL_VALIDITY_MS);
         let pass = |party| {
             let unsigned = UnsignedPass::new(
                 self.cluster.identity().cluster,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use borsh::from_slice;
 use bytes::Bytes;
-use checker::{Replay, ReplayCopy};
+use checker::{Replay, ReplayCheckpoint};
 use client::LedgerApi;
 use ledger::batch::BatchRecord;
 use ledger::{Limits, Party, RecordedOutcome, Rejection};
@@ -26,7 +26,7 @@ use crate::check::{Property, attestations};
 use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
 use crate::sim::bugs::PlantedBug;
-use crate::sim::byzantine::LyingProver;
+use crate::sim::byzantine::ByzantineProver;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ProverBehaviour, ProverKey, SimCluster};
 use crate::sim::network::SimNetwork;
@@ -34,16 +34,16 @@ use crate::sim::stolen_keys::{STOLEN_NODE, StolenKey};
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// Time between two attestations.
-const INTERVAL: Duration = Duration::from_millis(250);
+const ATTESTATION_INTERVAL: Duration = Duration::from_millis(250);
 /// The deadline of each call by a Byzantine prover.
-const LYING_DEADLINE: Duration = Duration::from_secs(2);
+const BYZANTINE_CALL_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a prover may take to notice that it was offline for longer than the history retention period.
 const PRUNED_NOTICE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long attestations and alarms may take to reach every replica when no fault is active.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The name under which provers know the node that corrupts signatures, regardless of its current address.
-const SPOILER: &str = "stolen-node:7000";
+const COMPROMISED_NODE_NAME: &str = "stolen-node:7000";
 
 /// The provers of a cluster. Clones share them.
 #[derive(Debug, Clone)]
@@ -118,7 +118,7 @@ impl Provers {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let Some(machine) = machines.get(number).filter(|machine| lock(&machine.running).is_none()) else { return };
         world.record(&TraceEvent::Started(&machine.address));
-        if machine.behaviour == ProverBehaviour::Lying {
+        if machine.behaviour == ProverBehaviour::Byzantine {
             let group = TaskGroup::new();
             drop(group.spawn(self.liar(machine).run()));
             *lock(&machine.running) = Some(SimProverProcess { group, attester: None });
@@ -129,9 +129,13 @@ impl Provers {
             let access = match machine.behaviour {
                 ProverBehaviour::Deceived => access.tampered(deceive),
                 ProverBehaviour::Honest if self.spoils_evidence(id) => access.tampered(spoil_signature),
-                ProverBehaviour::Honest | ProverBehaviour::Lying => access,
+                ProverBehaviour::Honest | ProverBehaviour::Byzantine => access,
             };
-            let name = if self.spoils_evidence(id) { SPOILER.to_owned() } else { cluster.address(id).to_string() };
+            let name = if self.spoils_evidence(id) {
+                COMPROMISED_NODE_NAME.to_owned()
+            } else {
+                cluster.address(id).to_string()
+            };
             (name, Arc::new(access))
         };
         let setup = lock(&machine.setup).clone();
@@ -198,15 +202,15 @@ impl Provers {
         id == STOLEN_NODE && self.0.cluster.stolen().contains(&StolenKey::Node)
     }
 
-    fn liar(&self, machine: &ProverHost) -> LyingProver {
+    fn liar(&self, machine: &ProverHost) -> ByzantineProver {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let honest = machines.iter().find(|other| other.behaviour == ProverBehaviour::Honest).map(ProverHost::party);
         let node =
             |id: NodeId| -> Arc<dyn LedgerApi> { Arc::new(SimNodeApi::new(network, cluster, &machine.address, id)) };
-        let client = client::Client::builder().deadline(LYING_DEADLINE).clock(machine.clock.clone());
+        let client = client::Client::builder().deadline(BYZANTINE_CALL_DEADLINE).clock(machine.clock.clone());
         let client = cluster.machines().into_iter().fold(client, |client, id| client.node(node(id)));
         let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
-        LyingProver { client, dice: world.branch(), honest, key: lock(&machine.setup).options.key.clone() }
+        ByzantineProver { client, dice: world.branch(), honest, key: lock(&machine.setup).options.key.clone() }
     }
 
     /// Runs the prover checks at the end of a simulation. Each honest prover must have attested every batch, with the
@@ -240,7 +244,7 @@ impl Provers {
                 world.violation(Property::Attestations, what);
             }
             let Some(mut figures) = machine.metrics() else { continue };
-            if figures.faulty_nodes.remove(SPOILER).is_some() {
+            if figures.faulty_nodes.remove(COMPROMISED_NODE_NAME).is_some() {
                 world.tally("a prover names the node that spoils signatures");
             }
             if let Some(stuck) = figures.stuck {
@@ -254,7 +258,7 @@ impl Provers {
         for machine in machines.iter().filter(|machine| machine.behaviour != ProverBehaviour::Honest) {
             self.await_alarm(machine).await;
         }
-        for machine in machines.iter().filter(|machine| machine.behaviour == ProverBehaviour::Lying) {
+        for machine in machines.iter().filter(|machine| machine.behaviour == ProverBehaviour::Byzantine) {
             world.add_findings(
                 attestations::check_liar(&auditor(machine), &format!("node {node}"), machine.party()).await,
             );
@@ -271,7 +275,7 @@ impl Provers {
             match machine.metrics() {
                 Some(AttesterMetrics { stuck: Some(stuck), .. }) => return stuck.contains("PositionUnavailable"),
                 Some(figures) if figures.attested_batch >= newest => return false,
-                Some(_) | None => sleep(INTERVAL).await,
+                Some(_) | None => sleep(ATTESTATION_INTERVAL).await,
             }
         }
         false
@@ -283,7 +287,7 @@ impl Provers {
         let file = lock(&machine.running).as_ref()?.attester.as_ref()?.newest_copy();
         let mut bytes = Vec::new();
         file.ok()??.read_to_end(&mut bytes).ok()?;
-        ReplayCopy::from_bytes(&bytes).ok()?.replay(self.0.cluster.identity().cluster, self.0.world.number()).ok()
+        ReplayCheckpoint::from_bytes(&bytes).ok()?.replay(self.0.cluster.identity().cluster, self.0.world.number()).ok()
     }
 
     /// The alarm about a prover, if any replica knows one.

@@ -11,7 +11,7 @@ use proto::convert::Decision;
 
 use crate::check::Property;
 use crate::check::order::contradiction;
-use crate::history::{ClientCall, Journal, Level, Operation, ReadResult, ReportedOutcome, Ticket};
+use crate::history::{ClientCall, ConsistencyLevel, Journal, Operation, OperationId, ReadResult, ReportedOutcome};
 use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
 
@@ -60,12 +60,12 @@ impl Recorder {
 
     /// The current state of one call.
     #[must_use]
-    pub fn call(&self, ticket: Ticket) -> Option<ClientCall> {
+    pub fn call(&self, ticket: OperationId) -> Option<ClientCall> {
         lock(&self.journal).operation(ticket).map(|operation| operation.call.clone())
     }
 
     /// Records that a client begins a call.
-    pub fn invoke(&self, client: u64, call: ClientCall) -> Ticket {
+    pub fn invoke(&self, client: u64, call: ClientCall) -> OperationId {
         let operation = match &call {
             ClientCall::Submission { ids, .. } => format!("submission of {ids:?}"),
             ClientCall::Read { party, level, .. } => format!("{level:?} read of {party:?}"),
@@ -94,7 +94,7 @@ impl Recorder {
 
     /// Checks that a response is not older than what any client knew when the call began. `size` is the log length that
     /// the response reflects.
-    fn check_real_time(&self, ticket: Ticket, size: Sequence) {
+    fn check_real_time(&self, ticket: OperationId, size: Sequence) {
         let mut known = lock(&self.known);
         let begun = known.when_invoked.get(ticket.number()).copied().unwrap_or_default();
         known.size = known.size.max(size);
@@ -105,7 +105,7 @@ impl Recorder {
         }));
     }
 
-    fn check_answer(&self, ticket: Ticket, reported: &ReportedOutcome) {
+    fn check_answer(&self, ticket: OperationId, reported: &ReportedOutcome) {
         let Some(record) = reported.record() else { return };
         self.check_real_time(ticket, record.sequence.plus(1));
         let mut known = lock(&self.known);
@@ -116,8 +116,8 @@ impl Recorder {
     }
 
     /// Records the outcomes of some or all transactions of a submission. Returns true once all outcomes are known.
-    pub fn learn(&self, client: u64, ticket: Ticket, learned: &[Option<ReportedOutcome>]) -> bool {
-        self.world.record(&TraceEvent::Answered { client, answer: &format!("{learned:?}") });
+    pub fn learn(&self, client: u64, ticket: OperationId, learned: &[Option<ReportedOutcome>]) -> bool {
+        self.world.record(&TraceEvent::Responded { client, answer: &format!("{learned:?}") });
         learned.iter().flatten().for_each(|reported| self.check_answer(ticket, reported));
         let known = lock(&self.journal).learn(ticket, self.world.now(), learned);
         known.unwrap_or_else(|contradiction| {
@@ -127,11 +127,11 @@ impl Recorder {
     }
 
     /// Records the result of a read.
-    pub fn read(&self, client: u64, ticket: Ticket, found: ReadResult) {
+    pub fn read(&self, client: u64, ticket: OperationId, found: ReadResult) {
         let (head, count) = (&found.head, found.outputs.len());
         let answer = format!("{count} outputs at batch {} {:?}", head.batch, head.hash());
-        self.world.record(&TraceEvent::Answered { client, answer: &answer });
-        if let Some(ClientCall::Read { level: Level::Linearizable, .. }) = self.call(ticket) {
+        self.world.record(&TraceEvent::Responded { client, answer: &answer });
+        if let Some(ClientCall::Read { level: ConsistencyLevel::Linearizable, .. }) = self.call(ticket) {
             self.check_real_time(ticket, found.head.size);
         }
         lock(&self.journal).read(ticket, self.world.now(), found);
@@ -139,7 +139,7 @@ impl Recorder {
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
     #[must_use]
-    pub fn unknown(&self) -> Vec<(Ticket, Vec<Bytes>)> {
+    pub fn unknown(&self) -> Vec<(OperationId, Vec<Bytes>)> {
         lock(&self.journal).unknown()
     }
 }

@@ -11,7 +11,7 @@ use seams::Clock;
 use sequencer::NodeId;
 use state::{BatchRecord, StateFault};
 
-use crate::check::replay::OrderReplay;
+use crate::check::replay::LogReplay;
 use crate::check::{CheckResults, OrderedBatch, Property, order, pruning};
 use crate::history::Operation;
 use crate::sim::clock::NodeClock;
@@ -22,7 +22,7 @@ use crate::sim::world::Simulation;
 /// Number of old heads whose consistency is proved, and of receipts that are verified, per replica.
 const SAMPLES: usize = 8;
 /// Number of outcomes that are looked up per replica.
-const LOOK_UPS: usize = 64;
+const OUTCOME_LOOKUPS: usize = 64;
 /// How far a clock may be off after drift and repeated jumps, in milliseconds. Only the one clock that may be wholly wrong
 /// exceeds this.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 300_000;
@@ -42,7 +42,7 @@ pub(super) async fn check(
     };
     let batches = match every_batch(replica, observations) {
         Ok(batches) => batches,
-        Err(fault @ HistoryGap::Unseen(_)) => return world.mark_undecided(fault.to_string()),
+        Err(fault @ HistoryGap::PrunedBeforeObserved(_)) => return world.mark_undecided(fault.to_string()),
         Err(fault @ HistoryGap::Lost(_)) => {
             let what = format!("the history of node {first} cannot be read: {fault}");
             return world.violation(Property::Acknowledgements, what);
@@ -63,8 +63,7 @@ pub(super) async fn check(
     match ordered {
         Ok(ordered) => {
             let mut findings = CheckResults::default();
-            let model =
-                order::check_with_model(OrderReplay::default(), &ordered, operations, &Limits::V1, &mut findings);
+            let model = order::check_with_model(LogReplay::default(), &ordered, operations, &Limits::V1, &mut findings);
             world.add_findings(findings);
             for (id, replica) in replicas.iter().filter(|_| model.is_some()) {
                 model.iter().for_each(|model| compare_tables(world, *id, replica, model, &batches));
@@ -85,7 +84,7 @@ enum HistoryGap {
     /// The batch was pruned before it was observed. Log time can jump with the clocks, and a batch that is applied
     /// together with a much later batch is then pruned immediately.
     #[error("batch {0} was forgotten before anybody saw it")]
-    Unseen(u64),
+    PrunedBeforeObserved(u64),
     #[error("{0}")]
     Lost(String),
 }
@@ -95,7 +94,7 @@ fn every_batch(replica: &Replica, observations: &Observations) -> Result<Vec<Arc
     let state = replica.state();
     let read = |number| match state.batch(number) {
         Ok(Some(batch)) => Ok(batch),
-        Err(StateFault::Pruned { .. }) => observations.batch(number).ok_or(HistoryGap::Unseen(number)),
+        Err(StateFault::Pruned { .. }) => observations.batch(number).ok_or(HistoryGap::PrunedBeforeObserved(number)),
         Ok(None) => Err(HistoryGap::Lost(format!("batch {number} is missing"))),
         Err(fault) => Err(HistoryGap::Lost(fault.to_string())),
     };
@@ -137,13 +136,7 @@ fn compare(
 }
 
 /// Compares a replica's holdings, policies and outcomes with the model's. They must not depend on flushes, restarts or snapshots.
-fn compare_tables(
-    world: &Simulation,
-    id: NodeId,
-    replica: &Replica,
-    model: &OrderReplay,
-    batches: &[Arc<BatchRecord>],
-) {
+fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &LogReplay, batches: &[Arc<BatchRecord>]) {
     for holder in model.holders() {
         world.count_checks(Property::EqualReplicas, 1);
         let held = model.held_by(holder);
@@ -168,7 +161,7 @@ fn compare_tables(
     let earliest = replica.state().earliest_batch();
     let records = batches.iter().flat_map(|batch| batch.records.iter().map(|record| (batch.head.batch, record)));
     let records: Vec<(u64, &OutcomeRecord)> = records.collect();
-    for (batch, record) in records.iter().rev().step_by(records.len().div_ceil(LOOK_UPS).max(1)) {
+    for (batch, record) in records.iter().rev().step_by(records.len().div_ceil(OUTCOME_LOOKUPS).max(1)) {
         let remembered = (*batch >= earliest).then_some(*record);
         world.count_checks(Property::EqualReplicas, 1);
         let reported = replica.state().transaction(&record.transaction).map_err(|fault| fault.to_string());

@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property, PropertyViolation, order, registers};
 use crate::history::{Journal, Operation};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::archive;
-use crate::sim::byzantine::ValidatorLie;
+use crate::sim::byzantine::ByzantineValidator;
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::{ClusterOptions, ProverBehaviour, ProverKey, SimCluster};
@@ -29,7 +29,7 @@ use crate::sim::desks;
 use crate::sim::edge_cases::EdgeConditions;
 use crate::sim::fault::SimFault;
 use crate::sim::governors;
-use crate::sim::nemesis::{FaultSchedule, LOOK_INTERVAL, ScheduledFault, SimNemesis, WindowPlan};
+use crate::sim::nemesis::{FaultSchedule, OPERATOR_CHECK_INTERVAL, ScheduledFault, SimNemesis, WindowPlan};
 use crate::sim::network::SimNetwork;
 use crate::sim::observations::Observations;
 use crate::sim::operator::Operator;
@@ -40,16 +40,16 @@ use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas::{self, CLOCK_SKEW_MS_MAX};
 use crate::sim::sdk;
-use crate::sim::sites::{self, DrawnLinks};
-use crate::sim::stolen_keys::Thief;
+use crate::sim::sites::{self, RandomSiteLinks};
+use crate::sim::stolen_keys::Attacker;
 use crate::sim::swaps;
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
 /// Virtual time of one step.
-const STEP: Duration = Duration::from_millis(500);
+const STEP_DURATION: Duration = Duration::from_millis(500);
 /// How far log time may be behind the earliest clock, in milliseconds.
-const BEHIND_MAX_MS: u64 = 2_000;
+const LOG_TIME_LAG_MS_MAX: u64 = 2_000;
 /// How long the cluster may take to recover after the last fault.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -104,7 +104,7 @@ impl SeedReport {
     /// The report of a run that ended early, as far as it got.
     fn aborted(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
-        world.violation(Property::Soundness, "the simulation did not finish");
+        world.violation(Property::NoUnexpectedExits, "the simulation did not finish");
         Self::of(options, artifacts)
     }
 
@@ -176,7 +176,7 @@ impl SeedReport {
     pub fn found_after(&self) -> Option<(u128, usize)> {
         let violated = self.violated?;
         let faults = self.schedule.iter().filter(|fault| fault.at <= violated).count();
-        Some((violated.as_millis().div_ceil(STEP.as_millis()), faults))
+        Some((violated.as_millis().div_ceil(STEP_DURATION.as_millis()), faults))
     }
 
     /// Whether no check found a violation.
@@ -234,7 +234,7 @@ pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Op
         ended.unwrap_or_else(|_reported_below| runtime.block_on(async { SeedReport::aborted(options, &artifacts) }));
     drop(runtime);
     for panic in crate::sim::panics::take() {
-        report.findings.violation(Property::Soundness, format!("panic: {panic}"));
+        report.findings.violation(Property::NoUnexpectedExits, format!("panic: {panic}"));
     }
     let journal = std::mem::take(&mut *lock(&artifacts.journal));
     (report, journal.into_operations())
@@ -245,7 +245,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let network = SimNetwork::new(&world);
     let history = Recorder::new(&world, &artifacts.journal);
     let observations = Observations::new(&world, &history);
-    let (mut drawn, links) = (governors::draw(&options, draw_cluster(&world, &options)), DrawnLinks::draw(&options));
+    let (mut drawn, links) =
+        (governors::draw(&options, draw_cluster(&world, &options)), RandomSiteLinks::draw(&options));
     drawn.rtt_max = (links.is_some() || options.impairments).then_some(sites::RTT_MAX);
     if options.impairments {
         // The bounds allow for one transfer of a wide transaction, but not for a snapshot after each, or for its expiry.
@@ -266,7 +267,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let market = if cluster.forgets() { market.with_validity(PRUNING_VALIDITY) } else { market };
     let market = if options.private { market.for_private_ledger() } else { market };
     let client = |number: u64| SimClient::new(number, &world, &network, &cluster, &history, &market, options.bug);
-    let clients: Vec<SimClient> = (1..=world.between(CLIENTS)).map(client).collect();
+    let clients: Vec<SimClient> = (1..=world.between(CLIENT_COUNTS)).map(client).collect();
     let mut addresses: Vec<Address> = clients.iter().map(|client| client.address().clone()).collect();
     addresses.extend(provers.addresses());
     for client in clients.iter().take(1) {
@@ -289,7 +290,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     }
     let term = || cluster.replicas().iter().map(|(_, replica)| replica.sequencer().status().term).max();
     let calm_term = (!options.faults && cluster.governors().is_none()).then(term);
-    let until = world.now() + STEP * options.steps;
+    let until = world.now() + STEP_DURATION * options.steps;
     let schedule = &artifacts.schedule;
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
     let clock = world.clone();
@@ -298,18 +299,18 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let outsider = options.private.then(|| Outsider::new(&world, &network, &cluster, &observations));
     tasks.extend(outsider.clone().map(|outsider| tokio::spawn(outsider.run(until))));
     if is_private_later {
-        tasks.push(tokio::spawn(privacy::make_private(cluster.clone(), STEP * options.steps / 3)));
+        tasks.push(tokio::spawn(privacy::make_private(cluster.clone(), STEP_DURATION * options.steps / 3)));
     }
     let nemesis =
         options.faults.then(|| SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule));
     tasks.extend(nemesis.clone().map(|nemesis| tokio::spawn(nemesis.run(until))));
     let governing = cluster.governors().map(|_| Operator::new(&world, world.branch(), &network, &cluster));
     tasks.extend(governing.clone().map(|operator| tokio::spawn(operator.govern_until(until))));
-    let thief = Thief::new(&world, &network, &cluster, &market);
+    let thief = Attacker::new(&world, &network, &cluster, &market);
     tasks.extend(thief.clone().map(|thief| tokio::spawn(thief.run(until))));
     for task in tasks {
         if task.await.is_err() {
-            world.violation(Property::Soundness, "the simulator itself panicked");
+            world.violation(Property::NoUnexpectedExits, "the simulator itself panicked");
         }
     }
     if calm_term.is_some_and(|before| before != term()) {
@@ -319,7 +320,8 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         operator.settle_voters().await;
     }
     // A node that missed the governors' appointment cannot know which nodes may now co-sign a state.
-    let operator = cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(LOOK_INTERVAL)));
+    let operator =
+        cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(OPERATOR_CHECK_INTERVAL)));
     if let Some(applications) = applications {
         sdk::finish(&world, &cluster, applications).await;
     }
@@ -375,22 +377,24 @@ pub(super) const PRUNING_VALIDITY: Duration = Duration::from_secs(5);
 /// Share of private ledgers that become private only during the run, in thousandths.
 const PRIVATE_LATER_PER_MILLE: u32 = 400;
 /// Number of clients. With fewer of them, more happens between two calls.
-const CLIENTS: RangeInclusive<u64> = 2..=4;
+const CLIENT_COUNTS: RangeInclusive<u64> = 2..=4;
 /// Share of clusters with a prover, in thousandths; not all have one, because the solver takes longer than everything else.
 /// If the kinds of faults are given, there is a prover only if one of them affects provers.
-const PROVED_PER_MILLE: u32 = 300;
+const PROVER_PER_MILLE: u32 = 300;
 
 pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
     let validators = world.between(0..=3);
-    let lie = [ValidatorLie::ApproveAll, ValidatorLie::Shift].get(usize::from(world.chance(500))).copied();
+    let lie = [ByzantineValidator::ApproveAll, ByzantineValidator::ShiftVerdicts]
+        .get(usize::from(world.chance(500)))
+        .copied();
     let lie = lie.filter(|_| world.chance(300) && validators > 1);
-    let separate_dice = Dice::new(!options.seed);
+    let separate_dice = SeededRng::new(!options.seed);
     let forgets = separate_dice.chance(PRUNING_PER_MILLE) || options.kinds.contains(&SimFault::ChangeHistory);
     let mut provers = Vec::new();
     let may_be_proved = options.kinds.is_empty() || options.kinds.iter().any(|kind| kind.affects_provers());
-    if may_be_proved && world.chance(PROVED_PER_MILLE) {
+    if may_be_proved && world.chance(PROVER_PER_MILLE) {
         // Detecting a Byzantine prover requires a replay from the first batch, which a pruned history no longer has.
-        let others = [ProverBehaviour::Deceived, ProverBehaviour::Lying].into_iter();
+        let others = [ProverBehaviour::Deceived, ProverBehaviour::Byzantine].into_iter();
         let others = others.filter(|_| world.chance(300) && !forgets);
         for behaviour in [ProverBehaviour::Honest].into_iter().chain(others) {
             provers.push(ProverKey { key: SigningKey::from_seed(world.key_seed()), behaviour });
@@ -478,7 +482,7 @@ async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, clien
         client.ask_every_node(deadline).await;
         let heads = cluster.replicas().into_iter().map(|(_, replica)| replica.state().head().log_time.unix_millis());
         let stamped = heads.max().unwrap_or_default();
-        if stamped.saturating_add(BEHIND_MAX_MS) >= earliest {
+        if stamped.saturating_add(LOG_TIME_LAG_MS_MAX) >= earliest {
             return;
         }
         if Instant::now() > deadline {

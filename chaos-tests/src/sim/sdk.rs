@@ -25,10 +25,10 @@ use crate::sim::world::{Simulation, TraceEvent};
 use crate::workload::sdk::{CALL_TIMEOUT, ClientFault, DriverEnvironment, RunningDriver, SPARE_HOST, SdkApplications};
 
 /// The client id under which the applications' submissions are recorded in the history.
-const CLIENT: u64 = 102;
+const CLIENT_ID: u64 = 102;
 const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 /// The results that the report counts, so that tests can tell that the workload reached them.
-const TALLIES: [(&str, &str); 6] = [
+const RESULT_TALLY_LABELS: [(&str, &str); 6] = [
     ("repeat", "a call is a repeat"),
     ("rejected", "a call is rejected"),
     ("reference_conflict", "a reference conflicts"),
@@ -50,7 +50,7 @@ pub(super) async fn start(
     history: &Recorder,
     has_faults: bool,
 ) -> Option<SdkApplications> {
-    let journal = journal(CLIENT, history);
+    let journal = journal(CLIENT_ID, history);
     let environment =
         SimEnvironment { world: world.clone(), network: network.clone(), cluster: cluster.clone(), journal };
     let opening = SdkApplications::open(Box::new(environment), Arc::new(NodeClock::exact(world)), world.branch());
@@ -132,7 +132,10 @@ impl DriverEnvironment for SimEnvironment {
     fn trace(&self, call: &SdkCall) {
         self.world.record(&TraceEvent::Note(&call.to_string()));
         let result = call.result.as_ref().map(SdkResult::name);
-        TALLIES.iter().filter(|(name, _)| result == Some(name)).for_each(|(_, label)| self.world.tally(label));
+        RESULT_TALLY_LABELS
+            .iter()
+            .filter(|(name, _)| result == Some(name))
+            .for_each(|(_, label)| self.world.tally(label));
     }
 }
 

@@ -15,7 +15,7 @@ const RUNS_MAX: usize = 120;
 
 /// The reduced schedule.
 #[derive(Debug)]
-pub struct Shrunk {
+pub struct ShrunkSchedule {
     /// The schedule numbers of the skipped faults.
     pub left_out: BTreeSet<usize>,
     /// The report of the run without the skipped faults.
@@ -28,13 +28,13 @@ pub struct Shrunk {
 
 /// Skips as many faults as possible while preserving the violation. A seed without violations is returned unchanged.
 #[must_use]
-pub fn shrink(options: &SimulationOptions) -> Shrunk {
+pub fn shrink(options: &SimulationOptions) -> ShrunkSchedule {
     let first = simulate(options);
     let faults_before = first.schedule.len();
     let Some(property) = first.violations().first().map(|violation| violation.property) else {
-        return Shrunk { left_out: options.left_out.clone(), report: first, faults_before, runs: 1 };
+        return ShrunkSchedule { left_out: options.left_out.clone(), report: first, faults_before, runs: 1 };
     };
-    let mut best = Shrunk { left_out: options.left_out.clone(), report: first, faults_before, runs: 1 };
+    let mut best = ShrunkSchedule { left_out: options.left_out.clone(), report: first, faults_before, runs: 1 };
     let mut group = best.report.schedule.len().div_ceil(2).max(1);
     loop {
         let mut progress = false;
@@ -61,7 +61,7 @@ fn violates(report: &SeedReport, property: Property) -> bool {
     report.violations().iter().any(|violation| violation.property == property)
 }
 
-impl fmt::Display for Shrunk {
+impl fmt::Display for ShrunkSchedule {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let left = &self.report.schedule;
         write!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use relay::Topology;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::options::SimulationOptions;
 
 /// The longest round trip that is drawn, which the default timers have to tolerate.
@@ -14,17 +14,17 @@ const SITES_PER_MILLE: u32 = 150;
 
 /// The links between sites 1 and 2, 1 and 3, and 2 and 3.
 #[derive(Debug)]
-pub struct DrawnLinks {
+pub struct RandomSiteLinks {
     /// Round-trip times in milliseconds.
     pub rtt_ms: [u64; 3],
     megabytes_per_second: [u64; 3],
 }
 
-impl DrawnLinks {
+impl RandomSiteLinks {
     /// Draws the links between sites for `seed`.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
-        let dice = Dice::new(seed);
+        let dice = SeededRng::new(seed);
         Self {
             rtt_ms: [(); 3].map(|()| dice.between(12..=95)),
             megabytes_per_second: [(); 3].map(|()| dice.between(1..=100)),
@@ -36,7 +36,7 @@ impl DrawnLinks {
     pub(super) fn draw(options: &SimulationOptions) -> Option<Self> {
         let is_distant = options.kinds.is_empty()
             && !options.impairments
-            && Dice::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
+            && SeededRng::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
         is_distant.then(|| Self::of_seed(options.seed))
     }
 

@@ -23,7 +23,7 @@ use sequencer::NodeId;
 use tokio::time::{sleep, timeout};
 
 use crate::check::Property;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
 use crate::sim::unknown_peer::Intruder;
@@ -35,7 +35,7 @@ pub(super) const STOLEN_NODE: NodeId = 1;
 /// Time between two attempts, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 10..=200;
 /// How long the last attempts may take, when no fault is active.
-const LAST_TIMEOUT: Duration = Duration::from_secs(60);
+const FINAL_ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The kind of key that an attacker has stolen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -66,9 +66,9 @@ impl StolenKey {
 
 /// A simulated attacker with stolen keys. Clones act as the same attacker.
 #[derive(Debug, Clone)]
-pub(super) struct Thief {
+pub(super) struct Attacker {
     world: Simulation,
-    dice: Dice,
+    dice: SeededRng,
     network: SimNetwork,
     cluster: SimCluster,
     market: WorkloadMarket,
@@ -79,7 +79,7 @@ pub(super) struct Thief {
     keys: Vec<SigningKey>,
 }
 
-impl Thief {
+impl Attacker {
     /// Creates the attacker, or returns `None` if no key of the cluster is stolen.
     pub(super) fn new(
         world: &Simulation,
@@ -139,7 +139,7 @@ impl Thief {
                 self.send_forged_snapshot(leader).boxed().await
             }
         };
-        if timeout(LAST_TIMEOUT, attempts).await.is_err() {
+        if timeout(FINAL_ATTEMPTS_TIMEOUT, attempts).await.is_err() {
             self.world.violation(Property::Recovery, "the members cannot be changed after the last fault");
         }
     }

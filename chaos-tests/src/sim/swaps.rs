@@ -11,7 +11,7 @@ use proto::convert::{Answer, Decision};
 use seams::Address;
 
 use crate::check::{CheckResults, Property};
-use crate::history::{ClientCall, Ticket};
+use crate::history::{ClientCall, OperationId};
 use crate::recording::{RecordingNode, SubmissionJournal};
 use crate::rng::lock;
 use crate::sim::access::SimNodeApi;
@@ -24,7 +24,7 @@ use crate::sim::world::Simulation;
 use crate::workload::{SwapTraders, decoded};
 
 /// The client id under which the traders' submissions are recorded in the history.
-const CLIENT: u64 = 100;
+const CLIENT_ID: u64 = 100;
 const DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ struct ClientJournal {
     number: u64,
     history: Recorder,
     /// The history ticket of each submission, by its first transaction, so that a retry is recorded as the same call.
-    tickets: Mutex<BTreeMap<TransactionId, Ticket>>,
+    tickets: Mutex<BTreeMap<TransactionId, OperationId>>,
 }
 
 impl SubmissionJournal for ClientJournal {
@@ -90,7 +90,7 @@ pub(super) async fn open(
     cluster: &SimCluster,
     history: &Recorder,
 ) -> Option<Arc<SwapTraders>> {
-    let client = recorded_client(world, network, cluster, history, (CLIENT, &address()));
+    let client = recorded_client(world, network, cluster, history, (CLIENT_ID, &address()));
     let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
     let opened = Box::pin(SwapTraders::open(client, world.branch())).await;
     opened.inspect_err(|fault| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"))).ok()

@@ -9,7 +9,7 @@ use ledger::certificate::{Attested, VerdictBitmap};
 use ledger::entry::CertifiedBundle;
 use ledger::signature::SigningKey;
 use ledger::{BundleDigest, Sequence, Transaction};
-use node::gateway::{ForwardAnswer, ForwardRequest};
+use node::gateway::{ForwardRequest, ForwardResponse};
 use seams::{Address, Method};
 use sequencer::NodeId;
 
@@ -54,7 +54,7 @@ impl Intruder {
         let transport = self.network.endpoint(self.address.clone());
         let answer = transport.call(&self.cluster.address(node), Method::Forward, request, CALL_TIMEOUT).await;
         let answer = answer.map(node::peers::unsealed).unwrap_or_default();
-        matches!(answer.get(1..).map(borsh::from_slice), Some(Ok(ForwardAnswer::Ordered(_))))
+        matches!(answer.get(1..).map(borsh::from_slice), Some(Ok(ForwardResponse::Ordered(_))))
     }
 }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use seams::Compute;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The maximum delay of a speculative job. It is about as long as a commit, so that some jobs finish before their entry
 /// is applied and some afterwards.
 const DELAY_MAX: Duration = Duration::from_millis(8);
 
 #[derive(Debug)]
-pub(super) struct SimWorkers(pub(super) Dice);
+pub(super) struct SimWorkers(pub(super) SeededRng);
 
 impl Compute for SimWorkers {
     fn execute(&self, job: Box<dyn FnOnce() + Send>) {

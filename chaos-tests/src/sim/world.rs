@@ -1,6 +1,6 @@
 //! The state that a whole simulation shares: the seed's random numbers, virtual time, and the trace.
 //!
-//! Every random choice of the simulated world comes from here (a world derefs to its [`Dice`]), and every event is recorded
+//! Every random choice of the simulated world comes from here (a world derefs to its [`SeededRng`]), and every event is recorded
 //! here. Two runs of one seed draw the same numbers as long as the same events happen in the same order; equal hashes of
 //! the trace prove that they did.
 
@@ -15,7 +15,7 @@ use sequencer::NodeId;
 use tokio::time::Instant;
 
 use crate::check::{CheckResults, Property, PropertyViolation};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 /// An event in the trace.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ pub enum TraceEvent<'a> {
         operation: &'a str,
     },
     /// A client received a response.
-    Answered {
+    Responded {
         /// The id of the client that received the response.
         client: u64,
         /// A description of the response.
@@ -102,26 +102,26 @@ impl fmt::Display for TraceEvent<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Sent { from, to, method, body } => {
-                write!(out, "{from} -> {to} {} {} bytes {:08x}", Name(*method), body.len(), crc32fast::hash(body))
+                write!(out, "{from} -> {to} {} {} bytes {:08x}", MethodName(*method), body.len(), crc32fast::hash(body))
             }
-            TraceEvent::Delivered { from, to, method } => write!(out, "{from} => {to} {}", Name(*method)),
-            TraceEvent::Dropped { from, to, method } => write!(out, "{from} -x {to} {}", Name(*method)),
+            TraceEvent::Delivered { from, to, method } => write!(out, "{from} => {to} {}", MethodName(*method)),
+            TraceEvent::Dropped { from, to, method } => write!(out, "{from} -x {to} {}", MethodName(*method)),
             TraceEvent::Synced { disk, batches } => write!(out, "{disk} synced {batches}"),
             TraceEvent::PowerLost { disk, kept, lost } => write!(out, "{disk} lost power: {kept} kept, {lost} lost"),
             TraceEvent::Started(who) => write!(out, "{who} started"),
             TraceEvent::Crashed(who) => write!(out, "{who} crashed"),
             TraceEvent::Applied { node, batch, head } => write!(out, "node {node} applied batch {batch} {head:?}"),
             TraceEvent::Invoked { client, operation } => write!(out, "client {client} invokes {operation}"),
-            TraceEvent::Answered { client, answer } => write!(out, "client {client} learns {answer}"),
+            TraceEvent::Responded { client, answer } => write!(out, "client {client} learns {answer}"),
             TraceEvent::Fault(what) => write!(out, "fault: {what}"),
             TraceEvent::Note(what) => write!(out, "note: {what}"),
         }
     }
 }
 
-struct Name(Option<Method>);
+struct MethodName(Option<Method>);
 
-impl fmt::Display for Name {
+impl fmt::Display for MethodName {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(method) => write!(out, "{method:?}"),
@@ -139,7 +139,7 @@ struct SimulationInner {
     began: Instant,
     /// The duration by which all wall clocks are set back from the default start time.
     calendar_back: OnceLock<Duration>,
-    dice: Dice,
+    dice: SeededRng,
     trace: Mutex<EventTrace>,
     findings: Mutex<CheckResults>,
     /// Virtual time of the first violation.
@@ -149,7 +149,7 @@ struct SimulationInner {
 }
 
 /// The trace is hashed in pieces of this size, which is many times as fast as line by line.
-const HASHED_BYTES: usize = 64 * 1024;
+const HASH_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
 struct EventTrace {
@@ -169,7 +169,7 @@ impl Simulation {
         Self(Arc::new(SimulationInner {
             began: Instant::now(),
             calendar_back: OnceLock::new(),
-            dice: Dice::new(seed),
+            dice: SeededRng::new(seed),
             trace: Mutex::new(trace),
             findings: Mutex::default(),
             violated: OnceLock::new(),
@@ -204,7 +204,7 @@ impl Simulation {
         if *printed {
             eprint!("{}", text.get(from..).unwrap_or_default());
         }
-        if text.len() >= HASHED_BYTES {
+        if text.len() >= HASH_CHUNK_BYTES {
             hasher.update(text.as_bytes());
             text.clear();
         }
@@ -293,9 +293,9 @@ impl Simulation {
 }
 
 impl Deref for Simulation {
-    type Target = Dice;
+    type Target = SeededRng;
 
-    fn deref(&self) -> &Dice {
+    fn deref(&self) -> &SeededRng {
         &self.0.dice
     }
 }

@@ -18,17 +18,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::check::{CheckResults, Property};
-use crate::rng::{Dice, lock};
-use mirror::Mirror;
+use crate::rng::{SeededRng, lock};
+use mirror::BalanceMirror;
 use writers::{WriteKind, Writers};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(600);
 /// How long it may take after the last fault until every kind of write has succeeded and the books reconcile.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
-const WRITERS: usize = 3;
+const WRITER_COUNT: usize = 3;
 
-type Configure = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
+type ConfigureClient = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
 
 /// A handle to the running bookkeeping workload. Dropping the handle stops the workload.
 pub(crate) struct Bookkeeping {
@@ -39,12 +39,12 @@ pub(crate) struct Bookkeeping {
 /// The workload state that survives reconnections.
 struct Firm {
     ledger: &'static str,
-    configure: Configure,
-    dice: Dice,
+    configure: ConfigureClient,
+    dice: SeededRng,
     /// The keys of the three parties. The first party issues the asset.
     keys: [Key; 3],
     is_stopping: AtomicBool,
-    mirror: Mutex<Mirror>,
+    mirror: Mutex<BalanceMirror>,
     /// The latest error, for the report of a workload that does not finish.
     last_error: Mutex<String>,
 }
@@ -58,13 +58,13 @@ struct Session {
 }
 
 /// Aborts the tasks of a connection when it is dropped.
-struct Process(TaskGroup);
+struct TaskGuard(TaskGroup);
 
 impl Bookkeeping {
     /// Starts the workload. `configure` must add the nodes to a client builder.
     pub(crate) fn start(
         ledger: &'static str,
-        dice: Dice,
+        dice: SeededRng,
         configure: impl Fn(ClientBuilder) -> ClientBuilder + Send + Sync + 'static,
     ) -> Self {
         let keys = [(); 3].map(|()| Key::from_seed(dice.key_seed()));
@@ -99,7 +99,7 @@ impl Drop for Bookkeeping {
     }
 }
 
-impl Drop for Process {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         self.0.abort_all();
     }
@@ -108,7 +108,7 @@ impl Drop for Process {
 impl Firm {
     async fn run(self: Arc<Self>) {
         loop {
-            let process = Process(TaskGroup::new());
+            let process = TaskGuard(TaskGroup::new());
             let Err(error) = process.0.scope(Box::pin(self.connect_and_work())).await else { return };
             self.pause_after(Err(error)).await;
         }
@@ -121,7 +121,7 @@ impl Firm {
         let session = Session { firm: Arc::clone(self), ledger, accounts, asset };
         let (writers, has_written) = (Writers::open(&session).await?, AtomicBool::new(false));
         let writing = async {
-            join_all((0..WRITERS).map(|_| async {
+            join_all((0..WRITER_COUNT).map(|_| async {
                 while let Some(kind) =
                     self.dice.pick(&WriteKind::ALL).filter(|_| !self.is_stopping.load(Ordering::Relaxed))
                 {

@@ -9,15 +9,15 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Command, Leg, Limits, Party, Quantity, Rejection, Sequence, Terms};
 
 use crate::check::{Property, PropertyViolation};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// Any two of these amounts add up to more than a quantity can hold.
 const HUGE_AMOUNTS: [i128; 4] = [1 << 126, (1 << 126) + 1, i128::MAX - 1, i128::MAX];
 /// The share of sizes that are exactly at their limit, in thousandths. It is small because such transactions are slow to prove.
 const AT_LIMIT_PER_MILLE: u32 = 40;
 const ALLOCATION_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
-const ONE: Quantity = Quantity::new(1);
-const MAX: Quantity = Quantity::new(i128::MAX);
+const ONE_UNIT: Quantity = Quantity::new(1);
+const QUANTITY_MAX: Quantity = Quantity::new(i128::MAX);
 
 /// A short sequence of valid transactions with extreme amounts or sizes.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ pub(crate) enum EdgeCase {
 
 /// The reason why an edge case did not finish.
 #[derive(Debug)]
-pub(crate) enum Unfinished {
+pub(crate) enum EdgeCaseFault {
     /// A fault delayed or lost a request.
     Interrupted,
     Violated(PropertyViolation),
@@ -41,7 +41,7 @@ pub(crate) enum Unfinished {
 #[derive(Debug)]
 pub(crate) struct EdgeClient {
     client: Client,
-    dice: Dice,
+    dice: SeededRng,
     at_limit_per_mille: u32,
     /// The keys of the current case's parties. The first party issues the assets.
     keys: [Key; 2],
@@ -49,7 +49,7 @@ pub(crate) struct EdgeClient {
     acknowledged: Sequence,
 }
 
-type Step<T = ()> = Result<T, Unfinished>;
+type StepResult<T = ()> = Result<T, EdgeCaseFault>;
 
 impl EdgeCase {
     pub(crate) const ALL: [Self; 6] =
@@ -69,7 +69,7 @@ impl EdgeCase {
 
 impl EdgeClient {
     /// Creates an edge-case client. `client` must have `sign_observed_head` enabled.
-    pub(crate) fn new(client: Client, dice: Dice) -> Self {
+    pub(crate) fn new(client: Client, dice: SeededRng) -> Self {
         Self {
             client,
             keys: new_keys(&dice),
@@ -79,7 +79,7 @@ impl EdgeClient {
         }
     }
 
-    pub(crate) async fn run(&mut self, case: EdgeCase) -> Step {
+    pub(crate) async fn run(&mut self, case: EdgeCase) -> StepResult {
         self.keys = new_keys(&self.dice);
         let [alice, bob] = self.keys.each_ref().map(Key::party);
         match case {
@@ -92,37 +92,44 @@ impl EdgeClient {
         }
     }
 
-    async fn huge_command(&mut self, from: Party, to: Party) -> Step {
+    async fn huge_command(&mut self, from: Party, to: Party) -> StepResult {
         let (asset, held) = (self.asset(0), self.huge());
         for _ in 0..2 {
             self.commit(|it| it.issue(asset, from, held)).await?;
         }
-        self.commit_command(Command::Transfer { asset, from, to, quantity: held.checked_add(ONE).unwrap_or(MAX) }).await
+        self.commit_command(Command::Transfer {
+            asset,
+            from,
+            to,
+            quantity: held.checked_add(ONE_UNIT).unwrap_or(QUANTITY_MAX),
+        })
+        .await
     }
 
-    async fn huge_swap(&mut self, alice: Party, bob: Party) -> Step {
+    async fn huge_swap(&mut self, alice: Party, bob: Party) -> StepResult {
         let cash = Leg { payer: alice, receiver: bob, asset: self.asset(0), quantity: self.huge() };
         let bonds = Leg { payer: bob, receiver: alice, asset: self.asset(1), quantity: self.huge() };
         let terms = Terms { legs: vec![cash, bonds], nonce: self.dice.number() };
         let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY.as_secs() * 1_000);
-        let issued = self.commit(|it| it.issue(cash.asset, alice, MAX).issue(bonds.asset, bob, MAX)).await?;
+        let issued =
+            self.commit(|it| it.issue(cash.asset, alice, QUANTITY_MAX).issue(bonds.asset, bob, QUANTITY_MAX)).await?;
         let locked = self.commit(|it| it.spend(&issued[0]).propose(&terms, 0, expires_at)).await?;
         let settled = self.commit(|it| it.spend(&issued[1]).settle(&terms, &locked[..1])).await?;
         let received = settled.iter().filter(|output| output.contract.holder() == alice);
         self.commit(|it| it.spend_all(received).redeem(bonds.asset, alice, bonds.quantity)).await.map(drop)
     }
 
-    async fn huge_debt(&mut self, alice: Party, bob: Party) -> Step {
+    async fn huge_debt(&mut self, alice: Party, bob: Party) -> StepResult {
         let asset = self.asset(0);
         let grant = self.commit(|it| it.grant(asset, alice)).await?[0];
-        self.commit(|it| it.under_grant(&grant).transfer(alice, bob, asset, MAX)).await?;
-        let second = self.commit(|it| it.under_grant(&grant).transfer(alice, bob, asset, MAX)).await?;
+        self.commit(|it| it.under_grant(&grant).transfer(alice, bob, asset, QUANTITY_MAX)).await?;
+        let second = self.commit(|it| it.under_grant(&grant).transfer(alice, bob, asset, QUANTITY_MAX)).await?;
         let (credit, debt) = (&second[0], &second[1]);
-        let repaid = self.commit(|it| it.spend(credit).transfer(bob, alice, asset, MAX)).await?;
+        let repaid = self.commit(|it| it.spend(credit).transfer(bob, alice, asset, QUANTITY_MAX)).await?;
         self.commit(|it| it.spend(debt).spend_all(&repaid).revoke(&grant)).await.map(drop)
     }
 
-    async fn many_positions(&mut self, from: Party, to: Party) -> Step {
+    async fn many_positions(&mut self, from: Party, to: Party) -> StepResult {
         let Limits { outputs_max, inputs_max, command_inputs_max, .. } = Limits::V1;
         let (asset, count) = (self.asset(0), self.size(outputs_max));
         let each = i128::MAX / units(count);
@@ -134,12 +141,14 @@ impl EdgeClient {
         self.commit_command(Command::Transfer { asset, from, to, quantity }).await
     }
 
-    async fn many_assets(&mut self, payer: Party, receiver: Party) -> Step {
+    async fn many_assets(&mut self, payer: Party, receiver: Party) -> StepResult {
         let Limits { supply_max, references_max, legs_max, .. } = Limits::V1;
         let leg = |number| Leg { payer, receiver, asset: self.asset(number), quantity: self.huge() };
         let legs: Vec<Leg> = (0..self.size(supply_max.min(references_max).min(legs_max))).map(leg).collect();
         let created = self
-            .commit(|it| legs.iter().fold(it, |it, leg| it.grant(leg.asset, payer).issue(leg.asset, payer, MAX)))
+            .commit(|it| {
+                legs.iter().fold(it, |it, leg| it.grant(leg.asset, payer).issue(leg.asset, payer, QUANTITY_MAX))
+            })
             .await?;
         let [by_command, on_credit] = [0, 1].map(|nonce| Terms { legs: legs.clone(), nonce });
         self.commit_command(Command::Settle { terms: by_command }).await?;
@@ -149,11 +158,11 @@ impl EdgeClient {
 
     /// Submits an atomic group in which every third transaction is a command that spends the funds issued by the two
     /// before it.
-    async fn mixed_group(&mut self, from: Party, to: Party) -> Step {
+    async fn mixed_group(&mut self, from: Party, to: Party) -> StepResult {
         let (asset, mut members) = (self.asset(0), Vec::new());
         for number in 0..self.size(Limits::V1.group_members_max) {
             members.push(match number % 3 {
-                2 => self.prepare_command(Command::Transfer { asset, from, to, quantity: MAX }).await?,
+                2 => self.prepare_command(Command::Transfer { asset, from, to, quantity: QUANTITY_MAX }).await?,
                 _ => self.client.begin().await?.issue(asset, from, self.huge()).prepare().map_err(invalid)?,
             });
         }
@@ -166,7 +175,7 @@ impl EdgeClient {
     }
 
     fn huge(&self) -> Quantity {
-        self.dice.pick(&HUGE_AMOUNTS).copied().map_or(MAX, Quantity::new)
+        self.dice.pick(&HUGE_AMOUNTS).copied().map_or(QUANTITY_MAX, Quantity::new)
     }
 
     fn size(&self, limit: usize) -> usize {
@@ -178,26 +187,26 @@ impl EdgeClient {
     async fn commit(
         &mut self,
         build: impl FnOnce(&mut TransactionBuilder) -> &mut TransactionBuilder,
-    ) -> Step<Vec<LiveOutput>> {
+    ) -> StepResult<Vec<LiveOutput>> {
         let mut transaction = self.client.begin().await?;
         let prepared = build(&mut transaction).prepare().map_err(invalid)?;
         let outputs = prepared.outputs();
         self.submit(vec![prepared]).await.map(|()| outputs)
     }
 
-    async fn commit_command(&mut self, command: Command) -> Step {
+    async fn commit_command(&mut self, command: Command) -> StepResult {
         let prepared = self.prepare_command(command).await?;
         self.submit(vec![prepared]).await
     }
 
-    async fn prepare_command(&self, command: Command) -> Step<Prepared> {
+    async fn prepare_command(&self, command: Command) -> StepResult<Prepared> {
         match self.client.prepare_command(command, None).await {
             Err(client::AccountFault::Problem(problem)) => Err(problem.into()),
             prepared => prepared.map_err(invalid),
         }
     }
 
-    async fn submit(&mut self, members: Vec<Prepared>) -> Step {
+    async fn submit(&mut self, members: Vec<Prepared>) -> StepResult {
         let mut signed = Vec::new();
         for member in members {
             self.check_head(&member)?;
@@ -220,20 +229,20 @@ impl EdgeClient {
                 return Err(invalid(rejection));
             }
         }
-        if outcomes.iter().all(Outcome::is_committed) { Ok(()) } else { Err(Unfinished::Interrupted) }
+        if outcomes.iter().all(Outcome::is_committed) { Ok(()) } else { Err(EdgeCaseFault::Interrupted) }
     }
 
-    fn check_head(&self, member: &Prepared) -> Step {
+    fn check_head(&self, member: &Prepared) -> StepResult {
         let size = member.body().seen_head.map(|head| head.size);
         if member.required_signers().len() != 1 || size >= Some(self.acknowledged) {
             return Ok(());
         }
         let what = format!("the SDK signed a head of size {size:?} after outcomes up to size {}", self.acknowledged);
-        Err(Unfinished::Violated(PropertyViolation::new(Property::RealTime, what)))
+        Err(EdgeCaseFault::Violated(PropertyViolation::new(Property::RealTime, what)))
     }
 }
 
-impl From<Problem> for Unfinished {
+impl From<Problem> for EdgeCaseFault {
     fn from(problem: Problem) -> Self {
         if LedgerMismatch::of(&problem) != Some(LedgerMismatch::OtherIncarnation) {
             return Self::Interrupted;
@@ -242,7 +251,7 @@ impl From<Problem> for Unfinished {
     }
 }
 
-fn new_keys(dice: &Dice) -> [Key; 2] {
+fn new_keys(dice: &SeededRng) -> [Key; 2] {
     [(); 2].map(|()| Key::from_seed(dice.key_seed()))
 }
 
@@ -250,8 +259,8 @@ fn units(count: usize) -> i128 {
     i128::try_from(count).expect("a count fits in 128 bits")
 }
 
-fn invalid(reason: impl std::fmt::Display) -> Unfinished {
-    Unfinished::Violated(PropertyViolation::new(Property::Outcomes, format!("a valid transaction failed: {reason}")))
+fn invalid(reason: impl std::fmt::Display) -> EdgeCaseFault {
+    EdgeCaseFault::Violated(PropertyViolation::new(Property::Outcomes, format!("a valid transaction failed: {reason}")))
 }
 
 #[cfg(test)]
@@ -265,7 +274,7 @@ mod tests {
         let ledger = LocalLedger::new("edges");
         let client = ledger.client_builder().node(ledger.node()).sign_observed_head(true);
         let client = client.connect().expect("there is a node");
-        let mut edges = EdgeClient { at_limit_per_mille: 1_000, ..EdgeClient::new(client, Dice::new(1)) };
+        let mut edges = EdgeClient { at_limit_per_mille: 1_000, ..EdgeClient::new(client, SeededRng::new(1)) };
         for case in EdgeCase::ALL {
             let result = Box::pin(edges.run(case)).await;
             assert!(result.is_ok(), "{case:?}: {result:?}");

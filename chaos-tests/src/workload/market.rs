@@ -18,17 +18,17 @@ use ledger::{
 use seams::Clock;
 
 use crate::history::ReportedOutcome;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 /// Number of parties that trade.
-const PARTIES: u64 = 6;
+const PARTY_COUNT: u64 = 6;
 /// Number of assets; each of the first parties issues one.
-const ASSETS: usize = 2;
+const ASSET_COUNT: usize = 2;
 /// The maximum number of cached positions. The oldest are evicted first, because most of them are spent.
 const POSITIONS_MAX: usize = 60;
 
 /// Number of registers: parties that hold one position each, which is replaced again and again.
-const REGISTERS: u64 = 3;
+const REGISTER_COUNT: u64 = 3;
 /// How long most transactions stay valid, unless a ledger that prunes its history needs less: longer than any simulation,
 /// whatever the clocks show.
 pub(super) const VALIDITY: Duration = Duration::from_secs(3_600);
@@ -38,7 +38,7 @@ const HOT_QUANTITY: i128 = 1_000_000_000;
 /// The parties, assets and known outputs from which clients build transactions. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct WorkloadMarket {
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) identity: LedgerIdentity,
     /// How long most transactions stay valid.
@@ -83,10 +83,10 @@ impl WorkloadMarket {
     /// # Panics
     /// Never: the symbols are well formed.
     #[must_use]
-    pub fn new(dice: &Dice, clock: Arc<dyn Clock>, identity: LedgerIdentity) -> Self {
-        let keys: Vec<SigningKey> = (0..PARTIES).map(|_| SigningKey::from_seed(dice.key_seed())).collect();
+    pub fn new(dice: &SeededRng, clock: Arc<dyn Clock>, identity: LedgerIdentity) -> Self {
+        let keys: Vec<SigningKey> = (0..PARTY_COUNT).map(|_| SigningKey::from_seed(dice.key_seed())).collect();
         let symbol = "COIN".parse().expect("four letters are a symbol");
-        let assets = keys.iter().take(ASSETS).map(|key| AssetType { issuer: key.party(), symbol }).collect();
+        let assets = keys.iter().take(ASSET_COUNT).map(|key| AssetType { issuer: key.party(), symbol }).collect();
         Self {
             dice: dice.clone(),
             clock,
@@ -97,7 +97,7 @@ impl WorkloadMarket {
             has_joint_commands: true,
             keys: Arc::new(keys),
             assets: Arc::new(assets),
-            registers: Arc::new((0..REGISTERS).map(|_| SigningKey::from_seed(dice.key_seed())).collect()),
+            registers: Arc::new((0..REGISTER_COUNT).map(|_| SigningKey::from_seed(dice.key_seed())).collect()),
             hot: SigningKey::from_seed(dice.key_seed()),
             known: Arc::default(),
         }

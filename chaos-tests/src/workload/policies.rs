@@ -69,7 +69,8 @@ impl PolicyWorkload {
         let joined = async {
             while let Some(ended) = self.tasks.join_next().await {
                 if let Err(panic) = ended {
-                    findings.violation(Property::Soundness, format!("a client that rotates keys failed: {panic}"));
+                    findings
+                        .violation(Property::NoUnexpectedExits, format!("a client that rotates keys failed: {panic}"));
                 }
             }
         };

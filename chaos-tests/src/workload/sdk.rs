@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::SdkCall;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 pub(crate) use faults::ClientFault;
 pub(crate) use pool::{CALL_TIMEOUT, DriverEnvironment, RunningDriver, SPARE_HOST};
 use pool::{ClientPool, HOSTS, RETRY_PAUSE};
@@ -53,7 +53,7 @@ impl SdkApplications {
     pub(crate) async fn open(
         environment: Box<dyn DriverEnvironment>,
         clock: Arc<dyn Clock>,
-        dice: Dice,
+        dice: SeededRng,
     ) -> anyhow::Result<Self> {
         let seeds = [(); 4].map(|()| dice.key_seed());
         let parties = seeds.map(|seed| Key::from_seed(seed).party());
@@ -111,7 +111,7 @@ impl SdkApplications {
         }
         findings.count_checks(Property::Recovery, WORKERS + self.scenarios.traders.len());
         if let Some(crash) = pool.crash.get() {
-            findings.violation(Property::Soundness, format!("an application failed: {crash}"));
+            findings.violation(Property::NoUnexpectedExits, format!("an application failed: {crash}"));
         } else if pool.tasks.running() > 0 {
             let what = format!(
                 "applications still lack a definite result or an event {RECOVERY_TIMEOUT:?} after the last fault: {}",

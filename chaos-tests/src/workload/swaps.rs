@@ -18,22 +18,22 @@ use ledger::{AssetType, Body, Leg, Party, Quantity, Sequence, SettlementReferenc
 use tokio::time::{Instant, sleep};
 
 use crate::check::{CheckResults, Property};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use books::SwapBooks;
-use cheat::Cheat;
+use cheat::CheatingCounterparty;
 
 /// The SDK strategies under test. Each strategy has its own party.
 const STRATEGIES: [&str; 6] = ["serial", "batching:20", "per-position:5", "bookkeeping:5", "shards:4:5", "p99:8:5"];
 /// The number of swaps, or bursts of swaps, that run concurrently.
-const TRADERS: usize = 4;
+const CONCURRENT_SWAPS: usize = 4;
 const THINK_TIME: std::ops::RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(200);
 /// How long a message between two parties takes.
 const CHANNEL_DELAY: std::ops::RangeInclusive<Duration> = Duration::ZERO..=Duration::from_millis(60);
 /// The validity period of an offer. It is short, so that offers expire within a run.
-const VALIDITY: Duration = Duration::from_secs(3);
-const PATIENCE: Duration = Duration::from_secs(4);
+const OFFER_VALIDITY: Duration = Duration::from_secs(3);
+const STRATEGY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Initial quantity of each party's assets.
-const HOLDING: i128 = 1_000_000_000;
+const INITIAL_HOLDING: i128 = 1_000_000_000;
 /// The time after the last fault within which every party must have swapped and every claim must be released.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -48,18 +48,18 @@ struct SwapTrader {
 #[derive(Debug)]
 pub(crate) struct SwapTraders {
     client: Client,
-    dice: Dice,
+    dice: SeededRng,
     traders: Vec<SwapTrader>,
     /// The groups that swap jointly: each party with the next party, and each party with the next two.
     circles: Vec<(Vec<Party>, JointSwaps)>,
-    cheat: Cheat,
+    cheat: CheatingCounterparty,
     assets: [AssetType; 2],
     books: Mutex<SwapBooks>,
 }
 
 impl SwapTraders {
     /// Issues the initial positions, and opens the strategies.
-    pub(crate) async fn open(client: Client, dice: Dice) -> anyhow::Result<Arc<Self>> {
+    pub(crate) async fn open(client: Client, dice: SeededRng) -> anyhow::Result<Arc<Self>> {
         let key = || Key::from_seed(dice.key_seed());
         let (issuer, cheat, keys) = (key(), key(), STRATEGIES.map(|_| key()));
         let asset = |symbol: &str| anyhow::Ok(AssetType { issuer: issuer.party(), symbol: symbol.parse()? });
@@ -68,14 +68,14 @@ impl SwapTraders {
         for asset in assets {
             funding.grant(asset, cheat.party());
             for key in &keys {
-                funding.issue(asset, key.party(), Quantity::new(HOLDING)).grant(asset, key.party());
+                funding.issue(asset, key.party(), Quantity::new(INITIAL_HOLDING)).grant(asset, key.party());
             }
         }
         let funding = funding.prepare()?;
-        let cheat = Cheat::new(cheat, &funding.outputs());
+        let cheat = CheatingCounterparty::new(cheat, &funding.outputs());
         let outcome = client.submit(&funding.sign(&issuer)?.finish()?).await;
         anyhow::ensure!(outcome.is_committed(), "funding the swap traders failed: {outcome:?}");
-        let options = StrategyOptions { patience: PATIENCE, ..StrategyOptions::default() };
+        let options = StrategyOptions { patience: STRATEGY_TIMEOUT, ..StrategyOptions::default() };
         let mut traders = Vec::new();
         for (name, key) in STRATEGIES.into_iter().zip(keys) {
             let strategy = open(&client, key, &name.parse().context("a strategy")?, &options).await?;
@@ -92,7 +92,7 @@ impl SwapTraders {
 
     /// Runs random swaps while `is_running` returns true.
     pub(crate) async fn trade(self: Arc<Self>, goes_on: impl Fn() -> bool) {
-        join_all((0..TRADERS).map(|_| self.keep_trading(&goes_on))).await;
+        join_all((0..CONCURRENT_SWAPS).map(|_| self.keep_trading(&goes_on))).await;
     }
 
     async fn keep_trading(&self, goes_on: &impl Fn() -> bool) {
@@ -137,7 +137,7 @@ impl SwapTraders {
     }
 
     fn options(&self, terms: &Terms, swapper: &Swapper) -> SwapOptions {
-        SwapOptions::default().valid_for(VALIDITY).with_reference(self.reference(terms, swapper.party()))
+        SwapOptions::default().valid_for(OFFER_VALIDITY).with_reference(self.reference(terms, swapper.party()))
     }
 
     /// Runs one swap over a channel. With `abandons`, the offering party never submits. Returns whether the SDK

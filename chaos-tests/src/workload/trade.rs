@@ -16,7 +16,7 @@ const SHORT_VALIDITY: Duration = Duration::from_millis(1_500);
 const REFERENCED_EVERY: u64 = 7;
 /// The number of distinct references per party. It is small, so that references repeat, including across snapshots and
 /// pruning.
-const REFERENCES: u64 = 8;
+const REFERENCES_PER_PARTY: u64 = 8;
 
 /// A kind of transaction that a client may submit. If the market has no suitable input for a kind, the client issues an
 /// asset instead.
@@ -47,7 +47,7 @@ pub enum TradeKind {
 }
 
 /// The transaction kinds to draw from. Each kind is repeated according to its frequency.
-const MIX: [TradeKind; 31] = [
+const TRADE_MIX: [TradeKind; 31] = [
     TradeKind::Issue,
     TradeKind::Issue,
     TradeKind::Register,
@@ -85,7 +85,7 @@ impl WorkloadMarket {
     /// Draws a client's next submission, or several submissions that race each other.
     #[must_use]
     pub fn draw(&self) -> Vec<Vec<Transaction>> {
-        self.draw_of(&MIX)
+        self.draw_of(&TRADE_MIX)
     }
 
     /// Like [`Self::draw`], from these kinds only. A kind that is listed twice is drawn twice as often.
@@ -322,8 +322,9 @@ impl WorkloadMarket {
     fn referenced(&self, mut body: Body, target: ReferenceTarget) -> Body {
         let is_due = self.has_references && body.nonce.is_multiple_of(REFERENCED_EVERY);
         if let Some(&party) = body.signers.first().filter(|_| is_due) {
-            let reference =
-                format!("R-{}", body.nonce % REFERENCES).parse().expect("a letter and digits are a reference");
+            let reference = format!("R-{}", body.nonce % REFERENCES_PER_PARTY)
+                .parse()
+                .expect("a letter and digits are a reference");
             body.notes.push(Note::Reference { party, reference, target });
         }
         body

@@ -13,7 +13,7 @@ fn with_archive(seed: u64) -> SimulationOptions {
 fn the_record_stays_whole_and_a_seed_has_one_trace() {
     let report = simulate(&with_archive(1));
     assert!(report.is_sound(), "{report}");
-    for property in [Property::GaplessProofs, Property::WholeRecord, Property::Attestations] {
+    for property in [Property::GaplessProofs, Property::CompleteHistory, Property::Attestations] {
         assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
     }
     assert_eq!(report.trace_hash, simulate(&with_archive(1)).trace_hash);

@@ -18,11 +18,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Maps each second of a window to the second in which the transaction that commits then was submitted, or to `None` if
 /// nothing commits.
-type Commits = fn(u32) -> Option<u32>;
+type CommitSchedule = fn(u32) -> Option<u32>;
 
 /// Returns whether the availability check passes for a fault of at least three seconds, with one client that follows
 /// `commits` and another that always commits.
-async fn is_available(route: ClientRoute, commits: Commits) -> bool {
+async fn is_available(route: ClientRoute, commits: CommitSchedule) -> bool {
     let (began, mut tasks) = (Instant::now(), JoinSet::new());
     let monitor = AvailabilityMonitor::new(began, Duration::ZERO);
     for commits in [commits, Some] {
@@ -42,7 +42,7 @@ async fn is_available(route: ClientRoute, commits: Commits) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn every_client_must_commit_new_transactions_within_its_bound() {
-    let cases: [(&str, Commits, [bool; 2]); 6] = [
+    let cases: [(&str, CommitSchedule, [bool; 2]); 6] = [
         ("no stall", Some, [true, true]),
         ("9 s", |second| (second >= 9).then_some(second), [true, true]),
         ("11 s", |second| (second >= 11).then_some(second), [false, true]),
@@ -52,7 +52,7 @@ async fn every_client_must_commit_new_transactions_within_its_bound() {
     ];
     for (name, commits, expected) in cases {
         let direct = is_available(ClientRoute::Direct, commits).await;
-        assert_eq!([direct, is_available(ClientRoute::Balanced, commits).await], expected, "{name}");
+        assert_eq!([direct, is_available(ClientRoute::LoadBalanced, commits).await], expected, "{name}");
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Detection {
 impl BugSearch {
     /// Whether this violation is the intended one.
     fn is_intended(&self, report: &SeedReport, violation: &PropertyViolation) -> bool {
-        if violation.property != Property::Soundness {
+        if violation.property != Property::NoUnexpectedExits {
             return self.found_by.contains(&violation.property) && violation.what.contains(self.words);
         }
         let checked = |reason: &String| self.stopped_by.iter().any(|words| reason.contains(words));
@@ -46,7 +46,7 @@ impl BugSearch {
     /// The first seed that finds the bug.
     pub(crate) fn find(&self) -> Option<Detection> {
         assert!(
-            !self.found_by.contains(&Property::Soundness),
+            !self.found_by.contains(&Property::NoUnexpectedExits),
             "a node may stop for unrelated reasons, so name the check that must stop it"
         );
         (1..=self.seeds).find_map(|seed| {
@@ -62,7 +62,7 @@ impl BugSearch {
         let Some(Detection { seed, violation, report }) = found else {
             return format!("| `{name}` | {sentence} | {layer}: NOT FOUND within {seeds} |");
         };
-        let is_stop = violation.property == Property::Soundness;
+        let is_stop = violation.property == Property::NoUnexpectedExits;
         // without the check, the replica would have continued with a different state
         let threatened = self.found_by.first().unwrap_or(&Property::EqualReplicas);
         let by = if is_stop { threatened } else { &violation.property }.label();

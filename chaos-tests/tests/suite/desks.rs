@@ -21,7 +21,7 @@ fn desks_without_faults_settle_most_orders() {
 #[ignore = "long"]
 fn money_moves_once_and_as_written_through_crashes_pruning_and_restores() {
     let reports = simulate_many(seeds(), &with_desks(1));
-    for property in Property::OF_DESKS {
+    for property in Property::DESK_PROPERTIES {
         assert!(reports.iter().all(|report| report.findings.checked(property) > 0), "{}", property.label());
     }
     let faults: u64 = reports.iter().map(|report| report.faults).sum();

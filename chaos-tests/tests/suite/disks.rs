@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use chaos_tests::sim::disk::{CorruptFile, Corruption, DiskPart, Moment, SimDisk};
+use chaos_tests::sim::disk::{CorruptFile, Corruption, CrashPoint, DiskPart, SimDisk};
 use chaos_tests::sim::world::Simulation;
 use storage::{KvChanges, KvStore, LogBatch, LogEngine, MetaKey, StorageFault, Table, WriteOptions, conformance};
 
@@ -40,7 +40,7 @@ async fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_others() {
         log.append(LogBatch::new().put(1, "one").put_meta(MetaKey::Vote, "me")).await.unwrap();
         let waiting: Vec<_> = (2..=5).map(|index| log.append(LogBatch::new().put(index, "more"))).collect();
         kv.write(WriteOptions::default(), &|changes| changes.put(Table::Live, b"unsynced", b"row")).unwrap();
-        assert!(disk.has_unsynced(Moment::AnyWrite));
+        assert!(disk.has_unsynced(CrashPoint::AnyWrite));
         disk.cut_power();
         for answer in waiting {
             assert!(matches!(answer.await, Err(StorageFault::Stopped)));

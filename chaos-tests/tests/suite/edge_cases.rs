@@ -10,7 +10,7 @@ use crate::bug_search::{BugSearch, find_bugs};
 use crate::environment_bugs::search_for;
 
 /// The number of conditions that the seeds must cover: six edge cases and a slow prover.
-const CONDITIONS: usize = 7;
+const CONDITION_COUNT: usize = 7;
 
 #[test]
 #[ignore = "long"]
@@ -24,7 +24,7 @@ fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
             let tallies = report.tallies.into_keys();
             attested.extend(tallies.filter(|name| name.starts_with("edge case") || *name == "a prover is slow"));
         }
-        if attested.len() == CONDITIONS {
+        if attested.len() == CONDITION_COUNT {
             return;
         }
     }

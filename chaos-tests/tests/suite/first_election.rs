@@ -12,7 +12,7 @@ use crate::three_nodes::ThreeNodes;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// A retention period that no node starts with. Tests commit it as a recognisable write.
-const KEPT_MS: Option<u64> = Some(77 * 86_400_000);
+const MARKER_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
 
 /// Whether a commit that only two nodes have stored survives when one of them is rolled back and the other starts last.
 async fn commit_survives(seed: u64, first_election_grace: Duration) -> bool {
@@ -34,14 +34,14 @@ async fn commit_survives(seed: u64, first_election_grace: Duration) -> bool {
     cluster.start(witness).await;
     sleep(SECOND * 10).await;
     let (_, leader) = cluster.replica(cluster.leaders().pop().unwrap()).unwrap();
-    let survives = leader.state().configuration().keep_history_ms == KEPT_MS;
+    let survives = leader.state().configuration().keep_history_ms == MARKER_RETENTION_MS;
     cluster.end();
     survives
 }
 
 async fn commit(cluster: &SimCluster, leader: NodeId) {
     let (group, replica) = cluster.replica(leader).unwrap();
-    let change = ConfigurationChange::KeepHistory(KEPT_MS);
+    let change = ConfigurationChange::KeepHistory(MARKER_RETENTION_MS);
     group.spawn(async move { replica.configure(change, Instant::now() + SECOND).await }).await.unwrap().unwrap();
 }
 

@@ -11,10 +11,10 @@ use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use flaws::Flaw;
 
 /// The environment variable that restricts the test to a comma-separated list of bug names.
-const ONLY_VARIABLE: &str = "SERIATIM_SIM_BUG";
+const BUG_FILTER_VARIABLE: &str = "SERIATIM_SIM_BUG";
 
 fn is_wanted(search: &BugSearch) -> bool {
-    env::var(ONLY_VARIABLE).ok().is_none_or(|only| only.split(',').any(|name| name == search.name))
+    env::var(BUG_FILTER_VARIABLE).ok().is_none_or(|only| only.split(',').any(|name| name == search.name))
 }
 
 /// The check that has to find a bug.
@@ -95,12 +95,14 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
         }
         Flaw::SecondCopyUnchecked => by_kinds(&[SimFault::CloneDisk], &[Identity], 10),
         Flaw::HeadsComparedAtOneBatch => by(&[EqualReplicas], 60),
-        Flaw::ReferenceForgottenWithHistory => by_desks(&[SimFault::LoseDeskDisk], &[Once]),
-        Flaw::SpellingsDiffer | Flaw::SwapHasOneReference => by_desks(&[], &[Once]),
-        Flaw::DecimalsRescale | Flaw::ItemsOvertake => by_desks(&[], &[AsWritten]),
-        Flaw::DryRunSettles | Flaw::HoldLeavesProposal | Flaw::JournalTakenAsCurrent => by_desks(&[], &[TrueAnswers]),
-        Flaw::UnknownHasNoEffect => by_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[TrueAnswers]),
-        Flaw::RestoreUnnoticed => by_desks(&[SimFault::Restore], &[TrueAnswers]),
+        Flaw::ReferenceForgottenWithHistory => by_desks(&[SimFault::LoseDeskDisk], &[AtMostOnce]),
+        Flaw::SpellingsDiffer | Flaw::SwapHasOneReference => by_desks(&[], &[AtMostOnce]),
+        Flaw::DecimalsRescale | Flaw::ItemsOvertake => by_desks(&[], &[AsInstructed]),
+        Flaw::DryRunSettles | Flaw::HoldLeavesProposal | Flaw::JournalTakenAsCurrent => {
+            by_desks(&[], &[CorrectResponses])
+        }
+        Flaw::UnknownHasNoEffect => by_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[CorrectResponses]),
+        Flaw::RestoreUnnoticed => by_desks(&[SimFault::Restore], &[CorrectResponses]),
         Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
         Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
         Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
@@ -235,7 +237,7 @@ const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
 }
 
 /// Bugs that the provers must also detect independently, by refusing to attest, each with the maximum number of seeds.
-const PROVED: [(Flaw, u64); 5] = [
+const PROVER_DETECTED_BUGS: [(Flaw, u64); 5] = [
     (Flaw::StaleInputs, 200),
     (Flaw::ConflictsUnlinked, 200),
     (Flaw::HalfAGroup, 40),
@@ -245,7 +247,7 @@ const PROVED: [(Flaw, u64); 5] = [
 
 /// Bugs that an attacker with one stolen key must expose on a governed ledger, each with the expected properties and
 /// message.
-const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
+const GOVERNANCE_BUGS: [(Flaw, StolenKey, &[Property], &str); 6] = [
     (Flaw::UnsignedChangeApplied, StolenKey::Node, &[Governors], "that no governor has signed"),
     (Flaw::OneGovernorSuffices, StolenKey::Governor, &[Governors], "that 1 of the 2 required governors"),
     (Flaw::ChangeOfAnyEpoch, StolenKey::Operator, &[Governors], "that was signed for epoch"),
@@ -260,9 +262,9 @@ const STOLEN: [(Flaw, StolenKey, &[Property], &str); 6] = [
 ];
 
 /// Bugs that the swap workload must detect, each with the expected properties and message.
-const SWAPPED: [(Flaw, &[Property], &str); 2] = [
-    (Flaw::SwapNetUnchecked, &[AsWritten], "differs from the terms"),
-    (Flaw::AcceptanceGivenUp, &[TrueAnswers], "that a swap failed"),
+const SWAP_BUGS: [(Flaw, &[Property], &str); 2] = [
+    (Flaw::SwapNetUnchecked, &[AsInstructed], "differs from the terms"),
+    (Flaw::AcceptanceGivenUp, &[CorrectResponses], "that a swap failed"),
 ];
 
 fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
@@ -272,7 +274,7 @@ fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -
 }
 
 /// Bugs that the bookkeeping workload must detect, each with the expected properties and message.
-const BOOKS: [(Flaw, &[Property], &str); 2] = [
+const BOOKKEEPING_BUGS: [(Flaw, &[Property], &str); 2] = [
     (Flaw::ChangeWithoutEvent, &[Property::Balances], "add up to"),
     (Flaw::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
 ];
@@ -282,13 +284,13 @@ fn books(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
 }
 
 /// Bugs that applications on the settlement API must detect, each with the expected properties and message.
-const SDK: [(Flaw, &[Property], &str); 6] = [
+const SDK_BUGS: [(Flaw, &[Property], &str); 6] = [
     (Flaw::SubscriberSkipsBatch, &[Delivery], "the stream skipped"),
-    (Flaw::RepeatNotLookedUp, &[TrueAnswers], "the reference had been used before the call"),
-    (Flaw::RepeatContentUnchecked, &[TrueAnswers], "that settlement has different content"),
-    (Flaw::NotAfterIgnored, &[AsWritten], "despite its not_after"),
+    (Flaw::RepeatNotLookedUp, &[CorrectResponses], "the reference had been used before the call"),
+    (Flaw::RepeatContentUnchecked, &[CorrectResponses], "that settlement has different content"),
+    (Flaw::NotAfterIgnored, &[AsInstructed], "despite its not_after"),
     (Flaw::CursorSkipsRestOfBatch, &[Delivery], "the stream skipped"),
-    (Flaw::PaymentWithoutReference, &[Once], "without a reference"),
+    (Flaw::PaymentWithoutReference, &[AtMostOnce], "without a reference"),
 ];
 
 fn sdk((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
@@ -298,7 +300,7 @@ fn sdk((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> Bu
 }
 
 /// Bugs that appear on private ledgers, each with the expected message and whether the simulation needs desks.
-const PRIVATE: [(Flaw, &str, bool); 5] = [
+const PRIVACY_BUGS: [(Flaw, &str, bool); 5] = [
     (Flaw::PassUnverified, "shows an outsider", false),
     (Flaw::OthersTermsShown, "ListProposals by terms shows an outsider", false),
     (Flaw::OthersRecordsShown, "WatchUpdates shows an outsider", false),
@@ -313,29 +315,29 @@ fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
 }
 
 /// Bugs that the settlement day simulation must detect, each with the expected properties and message.
-const KEPT: [(Flaw, &[Property], &str); 25] = [
-    (Flaw::MarkerSecretRederived, &[AsWritten], "settles after a rotation"),
-    (Flaw::RepeatedHoldUnmarked, &[AsWritten], "after a repeated hold"),
-    (Flaw::FileHoldStaysLocal, &[AsWritten], "another desk's offer"),
-    (Flaw::MarkersEndAtPruned, &[AsWritten], "markers were pruned"),
-    (Flaw::StopStaysLocal, &[AsWritten], "a stopped payment settles"),
-    (Flaw::ImmediateIgnoresStop, &[AsWritten], "a stopped payment settles"),
-    (Flaw::CatchUpSkipped, &[AsWritten], "at a desk that was behind"),
-    (Flaw::LeaseNotAwaited, &[AsWritten], "at a desk that was behind"),
-    (Flaw::InFlightPaymentIgnored, &[AsWritten], "that was in flight"),
-    (Flaw::UnseenAmendmentApproved, &[AsWritten], "an unseen amendment"),
-    (Flaw::AnyoneReleasesHold, &[AsWritten], "after Hold"),
-    (Flaw::TodayByLocalClock, &[AsWritten], "a wrong clock"),
-    (Flaw::DailyTotalIgnored, &[AsWritten], "daily threshold"),
+const SETTLEMENT_DAY_BUGS: [(Flaw, &[Property], &str); 25] = [
+    (Flaw::MarkerSecretRederived, &[AsInstructed], "settles after a rotation"),
+    (Flaw::RepeatedHoldUnmarked, &[AsInstructed], "after a repeated hold"),
+    (Flaw::FileHoldStaysLocal, &[AsInstructed], "another desk's offer"),
+    (Flaw::MarkersEndAtPruned, &[AsInstructed], "markers were pruned"),
+    (Flaw::StopStaysLocal, &[AsInstructed], "a stopped payment settles"),
+    (Flaw::ImmediateIgnoresStop, &[AsInstructed], "a stopped payment settles"),
+    (Flaw::CatchUpSkipped, &[AsInstructed], "at a desk that was behind"),
+    (Flaw::LeaseNotAwaited, &[AsInstructed], "at a desk that was behind"),
+    (Flaw::InFlightPaymentIgnored, &[AsInstructed], "that was in flight"),
+    (Flaw::UnseenAmendmentApproved, &[AsInstructed], "an unseen amendment"),
+    (Flaw::AnyoneReleasesHold, &[AsInstructed], "after Hold"),
+    (Flaw::TodayByLocalClock, &[AsInstructed], "a wrong clock"),
+    (Flaw::DailyTotalIgnored, &[AsInstructed], "daily threshold"),
     (Flaw::FundedLegNotReserved, &[Recovery], "both legs have arrived"),
-    (Flaw::SettingsNotMirrored, &[AsWritten], "the loss of a file"),
-    (Flaw::StopsNotRepublished, &[AsWritten], "a restore of the ledger"),
-    (Flaw::ExceptionUnreported, &[TrueAnswers], "no exception"),
-    (Flaw::SettledBeforeDate, &[AsWritten], "before its date"),
-    (Flaw::StopAnsweredAtOnce, &[AsWritten], "settles"),
-    (Flaw::AuthorApproves, &[AsWritten], "an author approves"),
-    (Flaw::ToleranceUnlimited, &[AsWritten], "other than they are written"),
-    (Flaw::OfferHasOwnTerms, &[Once], "and again"),
+    (Flaw::SettingsNotMirrored, &[AsInstructed], "the loss of a file"),
+    (Flaw::StopsNotRepublished, &[AsInstructed], "a restore of the ledger"),
+    (Flaw::ExceptionUnreported, &[CorrectResponses], "no exception"),
+    (Flaw::SettledBeforeDate, &[AsInstructed], "before its date"),
+    (Flaw::StopAnsweredAtOnce, &[AsInstructed], "settles"),
+    (Flaw::AuthorApproves, &[AsInstructed], "an author approves"),
+    (Flaw::ToleranceUnlimited, &[AsInstructed], "other than they are written"),
+    (Flaw::OfferHasOwnTerms, &[AtMostOnce], "and again"),
     (Flaw::ArrivalUnnoticed, &[Recovery], "stays LackingFunds"),
     (Flaw::LargeOnesStarve, &[Recovery], "takes the funds"),
     (Flaw::StatementLacksMovements, &[Balances], "does not add up"),
@@ -355,7 +357,7 @@ fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &
 
 #[test]
 fn every_bug_of_governance_is_found_by_a_thief_with_one_key() {
-    let searches: Vec<BugSearch> = STOLEN.map(stolen).into_iter().filter(is_wanted).collect();
+    let searches: Vec<BugSearch> = GOVERNANCE_BUGS.map(stolen).into_iter().filter(is_wanted).collect();
     if !searches.is_empty() {
         find_bugs(&searches);
     }
@@ -397,14 +399,14 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
         .iter()
         .copied()
         .filter_map(simulated)
-        .chain(PROVED.map(proved))
-        .chain(SWAPPED.map(swapped))
-        .chain(SDK.map(sdk))
-        .chain(BOOKS.map(books))
-        .chain(PRIVATE.map(private))
-        .chain(KEPT.map(kept));
+        .chain(PROVER_DETECTED_BUGS.map(proved))
+        .chain(SWAP_BUGS.map(swapped))
+        .chain(SDK_BUGS.map(sdk))
+        .chain(BOOKKEEPING_BUGS.map(books))
+        .chain(PRIVACY_BUGS.map(private))
+        .chain(SETTLEMENT_DAY_BUGS.map(kept));
     let searches: Vec<BugSearch> = searches.filter(is_wanted).collect();
-    if !searches.is_empty() || !STOLEN.map(stolen).iter().any(is_wanted) {
+    if !searches.is_empty() || !GOVERNANCE_BUGS.map(stolen).iter().any(is_wanted) {
         find_bugs(&searches);
     }
 }

@@ -22,7 +22,7 @@ fn keys_rotate_under_faults_and_a_seed_has_one_trace() {
     let options = SimulationOptions { steps: 8, ..with_policies(2, true) };
     let report = simulate(&options);
     assert!(report.is_sound(), "{report}");
-    for property in [Property::Policies, Property::TrueAnswers, Property::Once, Property::Privacy] {
+    for property in [Property::Policies, Property::CorrectResponses, Property::AtMostOnce, Property::Privacy] {
         assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
     }
     assert_eq!(report.trace_hash, simulate(&options).trace_hash);

@@ -13,7 +13,7 @@ pub(crate) fn private(seed: u64) -> SimulationOptions {
 #[ignore = "long; nightly"]
 fn members_swap_on_a_private_ledger_and_an_outsider_learns_nothing() {
     let reports = simulate_many(seeds().div_ceil(8), &private(1));
-    for property in [Property::Privacy, Property::Once, Property::TrueAnswers] {
+    for property in [Property::Privacy, Property::AtMostOnce, Property::CorrectResponses] {
         let checks: u64 = reports.iter().map(|report| report.findings.checked(property)).sum();
         assert!(checks > 20, "{}: {checks}", property.label());
     }

@@ -37,7 +37,7 @@ fn corrupt_tables_are_repaired_under_load() {
 #[test]
 fn desks_and_swaps_move_money_once() {
     for options in [with_desks(1), day(1), with_swaps(1)] {
-        assert_passes(2, &options, Property::Once);
+        assert_passes(2, &options, Property::AtMostOnce);
     }
 }
 

@@ -33,7 +33,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// Every scenario runs with these seeds.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=3;
 /// A retention period that no node starts with. Scenarios commit it as a recognisable write.
-const MARKER: Option<u64> = Some(77 * 86_400_000);
+const MARKER_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
 
 type Verdict = Result<(), String>;
 
@@ -138,7 +138,7 @@ impl Scenario {
     }
 
     async fn commit_marker(&self, through: NodeId) -> Verdict {
-        let (change, deadline) = (ConfigurationChange::KeepHistory(MARKER), Instant::now() + SECOND * 10);
+        let (change, deadline) = (ConfigurationChange::KeepHistory(MARKER_RETENTION_MS), Instant::now() + SECOND * 10);
         let committed = self.on(through, async move |it| it.configure(change, deadline).await).await;
         committed.map_err(|fault| format!("nothing commits: {fault}"))
     }
@@ -146,7 +146,7 @@ impl Scenario {
     /// Waits until all of `nodes` run on intact tables and have applied the marker setting.
     async fn converges(&self, nodes: &[NodeId]) -> Verdict {
         self.eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id))).await?;
-        let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER;
+        let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER_RETENTION_MS;
         let all_have_it = || nodes.iter().all(|id| self.cluster.replica(*id).is_some_and(|(_, it)| has_marker(it)));
         self.eventually("a commit is lost", all_have_it).await
     }

@@ -14,7 +14,7 @@ fn applications_settle_once_and_a_seed_has_one_trace() {
     let options = SimulationOptions { steps: 8, ..with_sdk(2) };
     let report = simulate(&options);
     assert!(report.is_sound(), "{report}");
-    for property in Property::OF_DESKS {
+    for property in Property::DESK_PROPERTIES {
         assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
     }
     for fault in ["kill-client", "freeze-client", "duplicate-client"] {
@@ -49,7 +49,7 @@ fn books_reconcile_and_a_seed_has_one_trace() {
     let options = SimulationOptions { steps: 6, ..with_books(1) };
     let report = simulate(&options);
     assert!(
-        report.is_sound() && Property::OF_DESKS.into_iter().all(|it| report.findings.checked(it) > 0),
+        report.is_sound() && Property::DESK_PROPERTIES.into_iter().all(|it| report.findings.checked(it) > 0),
         "{report}"
     );
     assert_eq!(report.trace_hash, simulate(&options).trace_hash);

@@ -12,24 +12,24 @@ use chaos_tests::{SeedReport, SimulationOptions, simulate};
 use clap::ValueEnum;
 
 /// The default number of seeds, which `SERIATIM_SIM_SEEDS` overrides.
-const SEEDS: u64 = 48;
+const DEFAULT_SEED_COUNT: u64 = 48;
 const SEEDS_VARIABLE: &str = "SERIATIM_SIM_SEEDS";
 /// The environment variable that lists the seeds whose trace hashes a child test process prints.
 const CHILD_VARIABLE: &str = "SERIATIM_SIM_CHILD";
 /// The minimum simulated time, faults and operations for a run of 2,000 seeds. The minimums scale with the number of
 /// seeds.
-const MINIMUMS: Minimums = Minimums { seeds: 2_000, hours: 10, faults: 60_000, operations: 800_000 };
+const MINIMUMS: CoverageMinimums = CoverageMinimums { seeds: 2_000, hours: 10, faults: 60_000, operations: 800_000 };
 
 /// The smallest run for which the minimums are checked. Averages over fewer seeds are not meaningful.
 const SEEDS_FOR_MINIMUMS: u64 = 200;
 
 /// The fault kinds that are also run alone, each with its number of seeds in a full-size run (see [`MINIMUMS`]). The
 /// counts are more than ten times those needed for the rarest injected bug that is only found this way.
-const ONE_KIND: [(SimFault, u64); 2] = [(SimFault::SplitVote, 900), (SimFault::JumpClock, 40)];
+const SINGLE_FAULT_RUNS: [(SimFault, u64); 2] = [(SimFault::SplitVote, 900), (SimFault::JumpClock, 40)];
 /// The number of seeds for each fault kind that is run alone, in a run that is not full-size.
-const ONE_KIND_FEW: u64 = 20;
+const SINGLE_FAULT_SEEDS_SHORT: u64 = 20;
 
-struct Minimums {
+struct CoverageMinimums {
     seeds: u64,
     hours: u64,
     faults: u64,
@@ -38,7 +38,7 @@ struct Minimums {
 
 /// Number of seeds in this run.
 pub(crate) fn seeds() -> u64 {
-    env::var(SEEDS_VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or(SEEDS)
+    env::var(SEEDS_VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or(DEFAULT_SEED_COUNT)
 }
 
 /// Runs the seeds from 1 on, on every core, with these options. Prints a failing seed at once.
@@ -118,9 +118,9 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
 #[test]
 #[ignore = "long; nightly"]
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
-    for (kind, in_ci) in ONE_KIND {
+    for (kind, in_ci) in SINGLE_FAULT_RUNS {
         simulate_many(
-            if seeds() >= MINIMUMS.seeds { in_ci } else { ONE_KIND_FEW },
+            if seeds() >= MINIMUMS.seeds { in_ci } else { SINGLE_FAULT_SEEDS_SHORT },
             &SimulationOptions { kinds: vec![kind], ..SimulationOptions::new(1) },
         );
     }

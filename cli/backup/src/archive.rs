@@ -15,7 +15,7 @@ use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind};
 use tokio::sync::Mutex;
 
-use crate::store::Request;
+use crate::store::StorageFuture;
 use crate::{Repository, RepositoryFault};
 use catalog::Catalog;
 pub use search::ArchivedTransaction;
@@ -41,13 +41,13 @@ impl ArchiveReader {
 
     /// Runs a read against the catalog. If an object is missing, refreshes the catalog and retries once, because the
     /// writer may have merged index runs.
-    async fn read<T>(&self, read: impl Fn(&mut Catalog) -> Request<'_, T>) -> Result<T, Problem> {
+    async fn read<T>(&self, read: impl Fn(&mut Catalog) -> StorageFuture<'_, T>) -> Result<T, Problem> {
         let mut catalog = self.catalog.lock().await;
         if catalog.is_empty() {
             catalog.refresh().await.map_err(problem)?;
         }
         match read(&mut catalog).await {
-            Err(RepositoryFault::ObjectDamaged(_)) => {}
+            Err(RepositoryFault::ObjectCorrupt(_)) => {}
             result => return result.map_err(problem),
         }
         catalog.refresh().await.map_err(problem)?;
@@ -78,7 +78,7 @@ impl LogArchive for ArchiveReader {
 }
 
 fn problem(fault: RepositoryFault) -> Problem {
-    let RepositoryFault::ObjectDamaged(name) = &fault else {
+    let RepositoryFault::ObjectCorrupt(name) = &fault else {
         return Problem::new(ProblemKind::StorageFailed, fault.to_string());
     };
     let why = format!("{name} in the archive has expired, is missing or is corrupt. See docs/runbooks/archive.md");

@@ -22,7 +22,7 @@ use crate::{
 /// The directory of markers that record which sources have been searched for missing batches, so that none is
 /// downloaded twice. A marker's name holds a snapshot's last and first batch, or 0 and the hash of a previous
 /// repository's location.
-const SEARCHED: &str = "searched";
+const SEARCHED_MARKERS_DIRECTORY: &str = "searched";
 
 /// The repository that held the ledger's log before a restore, or before a change of bucket or key.
 #[derive(Debug, Clone)]
@@ -60,7 +60,8 @@ impl Repository {
         source: &Self,
         missing: &BatchSet,
     ) -> Result<Vec<(SnapshotName, BatchSet)>, RepositoryFault> {
-        let (searched, mut found, mut first_possible) = (self.numbered(SEARCHED).await?, Vec::new(), 1);
+        let (searched, mut found, mut first_possible) =
+            (self.numbered(SEARCHED_MARKERS_DIRECTORY).await?, Vec::new(), 1);
         for snapshot in source.readable_snapshots().await? {
             // A later snapshot's history never starts earlier, so only the first snapshot after a batch needs to be
             // searched for that batch.
@@ -118,7 +119,7 @@ impl Repository {
             let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
             self.fill_gap(batches, records.boxed(), async |from| attestations(&state, from)).await?;
         }
-        self.mark(SEARCHED, (snapshot.batch, state.earliest_evidence_batch())).await?;
+        self.mark(SEARCHED_MARKERS_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
         Ok(found)
     }
 
@@ -132,7 +133,7 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(previous.location.as_bytes()).as_bytes();
         let marker = (0, u64::from_le_bytes([a, b, c, d, e, f, g, h]));
-        if self.numbered(SEARCHED).await?.contains(&marker) {
+        if self.numbered(SEARCHED_MARKERS_DIRECTORY).await?.contains(&marker) {
             return Ok(());
         }
         self.copy_previous(previous, cluster, missing).await.map_err(|fault| {
@@ -140,7 +141,7 @@ impl Repository {
             let why = why.replace("--key-file", "--previous-key-file");
             RepositoryFault::NotContinued(format!("{} cannot be continued: {why}", previous.location))
         })?;
-        if missing.is_empty() { self.mark(SEARCHED, marker).await } else { Ok(()) }
+        if missing.is_empty() { self.mark(SEARCHED_MARKERS_DIRECTORY, marker).await } else { Ok(()) }
     }
 
     async fn copy_previous(

@@ -40,12 +40,12 @@ pub enum RepositoryFault {
     /// The key is missing, unreadable or not the repository's.
     #[error("{0}")]
     WrongKey(String),
-    /// The named object is missing or corrupt. Command output reports this error as `ObjectDamaged`.
+    /// The named object is missing or corrupt. Command output reports this error as `ObjectCorrupt`.
     #[error(
         "{0} in the repository is missing or corrupt. Try another snapshot with --snapshot, or an earlier point in \
          time with --until"
     )]
-    ObjectDamaged(String),
+    ObjectCorrupt(String),
     /// The node's ledger has a different history from the ledger in the repository.
     #[error(
         "{0}. If the ledger was restored or recreated, back it up into a new repository. Otherwise correct --endpoint"
@@ -84,7 +84,7 @@ impl RepositoryFault {
 
     /// Logs a warning and returns `None` if `read` failed because an object is corrupt. Other errors are propagated.
     pub(crate) fn unless_damaged<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
-        if let Err(Self::ObjectDamaged(object)) = &read {
+        if let Err(Self::ObjectCorrupt(object)) = &read {
             tracing::warn!(object, "skipping a corrupt object in the repository");
             return Ok(None);
         }
@@ -114,7 +114,7 @@ impl From<RepositoryFault> for BackupFault {
             RepositoryFault::Lost(_) => "RepositoryLost",
             RepositoryFault::Inventory(_) => "Inventory",
             RepositoryFault::WrongKey(_) => "WrongKey",
-            RepositoryFault::ObjectDamaged(_) => "ObjectDamaged",
+            RepositoryFault::ObjectCorrupt(_) => "ObjectDamaged",
             RepositoryFault::Forked(_) => "Forked",
             RepositoryFault::LogGap(_) => "LogGap",
             RepositoryFault::NotCovered(_) => "NotCovered",

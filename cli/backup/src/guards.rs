@@ -4,9 +4,9 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Guard {
     /// Retention does not delete a snapshot that a reader has pinned.
-    Pins,
+    SnapshotPins,
     /// Expired objects are deleted only after a grace period.
-    Grace,
+    GracePeriod,
     /// A request that failed is sent again.
     Retries,
     /// A snapshot expires only if the ledger's clock confirms its age.
@@ -14,20 +14,20 @@ pub(crate) enum Guard {
     /// A snapshot expires only if the local clock confirms its age.
     LocalClock,
     /// A single unusually long interval between snapshots does not count towards their age.
-    Pause,
+    LongPauseExclusion,
     /// A writer does not start while another writer is running.
-    Claim,
+    WriterClaim,
     /// A writer that has been replaced can no longer modify the repository.
-    Fence,
+    WriterFencing,
     /// A source node must have the incarnation that the repository has recorded.
-    Incarnation,
+    IncarnationCheck,
     /// A source node's history must contain the repository's newest head.
-    Ancestry,
+    AncestryCheck,
     /// A source node that has pruned the repository's newest head must be identified by its incarnation or its
     /// cluster's members.
-    Members,
+    MembershipCheck,
     /// A node is checked again when its snapshot is complete.
-    Recheck,
+    RecheckAfterSnapshot,
 }
 
 #[cfg(test)]

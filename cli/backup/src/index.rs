@@ -21,9 +21,9 @@ use crate::repository::numbers;
 use crate::{Repository, RepositoryFault};
 
 /// The directory of the index's run manifests. The path includes the format version.
-const RUNS: &str = "index/1/runs";
-const PAGES: &str = "index/1/keys";
-const TREES: &str = "index/1/trees";
+const RUNS_DIRECTORY: &str = "index/1/runs";
+const KEY_PAGES_DIRECTORY: &str = "index/1/keys";
+const FRONTIERS_DIRECTORY: &str = "index/1/trees";
 
 /// A key by which an archived transaction can be looked up.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub(crate) type KeyPage = Vec<(u64, u32)>;
 /// The summary of an index run, as encoded in the name of its manifest. It lets a reader decide whether to fetch the
 /// manifest, which is a list of [`IndexEntry`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Run {
+pub(crate) struct IndexRun {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) size_after: u64,
@@ -119,16 +119,16 @@ pub(crate) struct Run {
 }
 
 /// The average number of keys in a page, of 12 bytes each. Tests use small pages.
-const PAGE_KEYS: u64 = if cfg!(test) { 16 } else { 32_768 };
+const KEYS_PER_PAGE: u64 = if cfg!(test) { 16 } else { 32_768 };
 
-impl Run {
+impl IndexRun {
     pub(crate) fn path(&self) -> String {
         let Self { first, last, size_after, attested_from, level, keys } = self;
-        format!("{RUNS}/{first:020}-{last}-{size_after}-{attested_from}-{level}-{keys}")
+        format!("{RUNS_DIRECTORY}/{first:020}-{last}-{size_after}-{attested_from}-{level}-{keys}")
     }
 
     const fn pages(&self) -> u64 {
-        self.keys.div_ceil(PAGE_KEYS)
+        self.keys.div_ceil(KEYS_PER_PAGE)
     }
 
     /// Returns the number of the page on which `hash` belongs, or `None` if the run has no keys.
@@ -137,18 +137,18 @@ impl Run {
     }
 
     pub(crate) fn page_path(&self, page: u64) -> String {
-        format!("{PAGES}/{:020}-{}-{}-{page}", self.first, self.last, self.keys)
+        format!("{KEY_PAGES_DIRECTORY}/{:020}-{}-{}-{page}", self.first, self.last, self.keys)
     }
 }
 
 pub(crate) fn tree_path(tree: u64) -> String {
-    format!("{TREES}/{tree:020}")
+    format!("{FRONTIERS_DIRECTORY}/{tree:020}")
 }
 
 impl Repository {
     /// The current runs in ascending order, and those that a longer run has replaced.
-    pub(crate) async fn runs(&self) -> Result<(Vec<Run>, Vec<Run>), RepositoryFault> {
-        let run = |[first, last, size_after, attested_from, level, keys]: [u64; 6]| Run {
+    pub(crate) async fn runs(&self) -> Result<(Vec<IndexRun>, Vec<IndexRun>), RepositoryFault> {
+        let run = |[first, last, size_after, attested_from, level, keys]: [u64; 6]| IndexRun {
             first,
             last,
             size_after,
@@ -156,7 +156,7 @@ impl Repository {
             level,
             keys,
         };
-        let mut runs: Vec<_> = self.list(RUNS).await?.iter().filter_map(numbers).map(run).collect();
+        let mut runs: Vec<_> = self.list(RUNS_DIRECTORY).await?.iter().filter_map(numbers).map(run).collect();
         runs.sort_unstable_by_key(|run| (run.first, Reverse(run.last)));
         let mut end = 0;
         Ok(runs.into_iter().partition(|run| {

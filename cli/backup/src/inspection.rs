@@ -4,7 +4,7 @@ use proto::convert::batch_ranges;
 use proto::wire;
 
 use crate::log::batches_of;
-use crate::repository::DESCRIPTION;
+use crate::repository::DESCRIPTION_FILE;
 use crate::retention::millis;
 use crate::{LogRetention, Repository, RepositoryFault};
 
@@ -28,7 +28,7 @@ impl Repository {
             snapshot_batch,
             is_archive: retention.is_some(),
             keep_log_ms: if let Some(LogRetention::Period(keep)) = retention { Some(millis(keep)) } else { None },
-            key_check: self.seal.close(DESCRIPTION, Vec::new()).into(),
+            key_check: self.seal.close(DESCRIPTION_FILE, Vec::new()).into(),
         })
     }
 }

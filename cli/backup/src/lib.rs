@@ -56,5 +56,5 @@ pub use repository::Repository;
 pub use schedule::{BackupJob, BackupPlan, SnapshotSummary};
 pub use settings::{StorageSettings, StorageSettingsFault};
 pub use snapshots::SnapshotName;
-pub use source::{BackupNode, ClusterIdentity, NodeReport, Parts, Records};
+pub use source::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
 pub use writer::WriterClaim;

@@ -11,7 +11,7 @@ use crate::{Repository, RepositoryFault, restorable};
 
 /// The directory that records each change of the cluster's identity. Records are never overwritten, because the storage
 /// may forbid that.
-pub(crate) const CLUSTERS: &str = "cluster";
+pub(crate) const IDENTITIES_DIRECTORY: &str = "cluster";
 
 /// The cluster identity and newest head in a repository, which a source node must match.
 #[derive(Debug, Default)]
@@ -36,21 +36,28 @@ impl Lineage {
     pub(crate) async fn admit(&self, node: &impl BackupNode, report: &NodeReport) -> Result<(), RepositoryFault> {
         let (address, found) = (node.address(), &report.identity);
         let known = self.identity.clone().unwrap_or_default();
-        if Guard::Incarnation.is_enabled() && !known.incarnation.is_empty() && known.incarnation != found.incarnation {
+        if Guard::IncarnationCheck.is_enabled()
+            && !known.incarnation.is_empty()
+            && known.incarnation != found.incarnation
+        {
             let found = if found.incarnation.is_empty() { "none".to_owned() } else { hex::encode(&found.incarnation) };
             return Err(RepositoryFault::Forked(format!(
                 "{address} belongs to another cluster: its incarnation is {found}, but the repository's is {}",
                 hex::encode(known.incarnation)
             )));
         }
-        let Some(newest) = self.newest.filter(|newest| *newest != report.head && Guard::Ancestry.is_enabled()) else {
+        let Some(newest) = self.newest.filter(|newest| *newest != report.head && Guard::AncestryCheck.is_enabled())
+        else {
             return Ok(());
         };
         match records_after(node, report, &newest).await {
             Err(RepositoryFault::LogGap(_)) => {}
             compared => return compared.map(drop),
         }
-        if !known.incarnation.is_empty() || !known.members.is_disjoint(&found.members) || !Guard::Members.is_enabled() {
+        if !known.incarnation.is_empty()
+            || !known.members.is_disjoint(&found.members)
+            || !Guard::MembershipCheck.is_enabled()
+        {
             return Ok(());
         }
         if known.members.is_empty() && found.incarnation.is_empty() {
@@ -72,7 +79,7 @@ impl Lineage {
 }
 
 fn name((number, batch): (u64, u64)) -> String {
-    format!("{CLUSTERS}/{number:020}-{batch}")
+    format!("{IDENTITIES_DIRECTORY}/{number:020}-{batch}")
 }
 
 impl Repository {
@@ -84,9 +91,9 @@ impl Repository {
     }
 
     pub(crate) async fn recorded_identity(&self) -> Result<Option<ClusterIdentity>, RepositoryFault> {
-        for recorded in self.numbered(CLUSTERS).await?.into_iter().rev() {
+        for recorded in self.numbered(IDENTITIES_DIRECTORY).await?.into_iter().rev() {
             if let Some(identity) = RepositoryFault::unless_damaged(self.get(&name(recorded)).await)? {
-                let damaged = |_malformed| RepositoryFault::ObjectDamaged(name(recorded));
+                let damaged = |_malformed| RepositoryFault::ObjectCorrupt(name(recorded));
                 return borsh::from_slice(&identity).map(Some).map_err(damaged);
             }
         }
@@ -97,7 +104,8 @@ impl Repository {
     /// node.
     pub(crate) async fn record(&self, lineage: &mut Lineage, report: &NodeReport) -> Result<(), RepositoryFault> {
         if lineage.identity.as_ref() != Some(&report.identity) {
-            let number = self.numbered(CLUSTERS).await?.last().map_or(1, |(last, _)| last.saturating_add(1));
+            let number =
+                self.numbered(IDENTITIES_DIRECTORY).await?.last().map_or(1, |(last, _)| last.saturating_add(1));
             self.put(&name((number, report.head.batch)), canonical_bytes(&report.identity)).await?;
             lineage.identity = Some(report.identity.clone());
         }

@@ -15,13 +15,13 @@ use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
 use crate::repository::numbers;
-use crate::source::{BackupNode, NodeReport, Records};
+use crate::source::{BackupNode, BatchRecordStream, NodeReport};
 use crate::store::with_retries;
 use crate::{Repository, RepositoryFault};
 
-pub(crate) const LOG: &str = "log";
+pub(crate) const LOG_DIRECTORY: &str = "log";
 /// The target size of a log object. An object is closed after the batch with which it reaches this size.
-const OBJECT_BYTES: usize = 8 << 20;
+const OBJECT_TARGET_BYTES: usize = 8 << 20;
 /// How long a node may take to send a batch that exists.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -52,15 +52,15 @@ impl LogObject {
 }
 
 /// Assembles log objects from a stream of batches and pages of attestations.
-struct LogFeed<F> {
-    records: Records,
+struct LogObjectBuilder<F> {
+    records: BatchRecordStream,
     fetch_page: F,
     page: VecDeque<Numbered>,
     /// The number of the last attestation that was taken.
     last_attestation: u64,
 }
 
-impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogFeed<F> {
+impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
     /// Builds the next log object, starting at the first of `batches`. Also returns the head of the object's last
     /// batch.
     async fn object(
@@ -72,16 +72,16 @@ impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogFeed<F> {
         let head = loop {
             let record = next(&mut self.records, batch).await?;
             let head = record.head;
-            bytes += borsh::object_length(&record).unwrap_or(OBJECT_BYTES);
+            bytes += borsh::object_length(&record).unwrap_or(OBJECT_TARGET_BYTES);
             object.batches.push(record);
             batch += 1;
-            if !batches.contains(&batch) || bytes >= OBJECT_BYTES {
+            if !batches.contains(&batch) || bytes >= OBJECT_TARGET_BYTES {
                 break head;
             }
         };
         // a backlog of attestations is spread over several objects
         bytes = 0;
-        while bytes < OBJECT_BYTES
+        while bytes < OBJECT_TARGET_BYTES
             && self.last_attestation < attestation_max
             && let Some(found) = self.attestation_up_to(head.batch).await?
         {
@@ -121,7 +121,7 @@ pub(crate) struct LogEnd {
 }
 
 pub(crate) fn name((first, last): (u64, u64)) -> String {
-    format!("{LOG}/{first:020}-{last:020}")
+    format!("{LOG_DIRECTORY}/{first:020}-{last:020}")
 }
 
 /// Returns the contiguous log objects after `batch`, up to the first gap. Of two objects with the same first batch, the
@@ -143,7 +143,7 @@ pub(crate) async fn records_after(
     node: &impl BackupNode,
     report: &NodeReport,
     known: &Head,
-) -> Result<Records, RepositoryFault> {
+) -> Result<BatchRecordStream, RepositoryFault> {
     let forked = || {
         let (address, batch) = (node.address(), known.batch);
         RepositoryFault::Forked(format!(
@@ -164,7 +164,7 @@ fn as_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
     if problem.kind == ProblemKind::PositionUnavailable { RepositoryFault::LogGap(batch) } else { problem.into() }
 }
 
-async fn next(records: &mut Records, batch: u64) -> Result<BatchRecord, RepositoryFault> {
+async fn next(records: &mut BatchRecordStream, batch: u64) -> Result<BatchRecord, RepositoryFault> {
     match timeout(BATCH_TIMEOUT, records.next()).await {
         Ok(Some(Ok(record))) if record.head.batch == batch => Ok(record),
         Ok(Some(Err(problem))) => Err(as_log_gap(problem, batch)),
@@ -177,7 +177,7 @@ async fn next(records: &mut Records, batch: u64) -> Result<BatchRecord, Reposito
 impl Repository {
     /// Lists the log objects as pairs of first and last batch, in order.
     pub(crate) async fn log(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        self.numbered(LOG).await
+        self.numbered(LOG_DIRECTORY).await
     }
 
     pub(crate) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
@@ -193,7 +193,8 @@ impl Repository {
         let (after, until) = (name((*batches.start(), 0)), name((*batches.end(), u64::MAX)));
         // A local directory is not listed in sorted order, so the listing cannot stop early.
         let until = self.folder.is_none().then_some(until.as_str());
-        let listed = with_retries(self.retry_timeout, || self.objects.partial_listing(LOG, &after, until)).await?;
+        let listed =
+            with_retries(self.retry_timeout, || self.objects.partial_listing(LOG_DIRECTORY, &after, until)).await?;
         let mut log: Vec<(u64, u64)> = listed.iter().filter_map(numbers::<2>).map(Into::into).collect();
         log.retain(|(first, _)| batches.contains(first));
         log.sort_unstable();
@@ -232,7 +233,8 @@ impl Repository {
         // this address when `report` was fetched.
         report.require_incarnation(&node.report().await?.identity.incarnation)?;
         let fetch_page = async |from| node.attestations(from).await;
-        let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
+        let mut feed =
+            LogObjectBuilder { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
         while end.head.batch < newest {
             let (last, attestation_max) = end.attempted.unwrap_or((newest, u64::MAX));
             let (object, head) = feed.object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
@@ -248,13 +250,13 @@ impl Repository {
     pub(crate) async fn fill_gap(
         &self,
         batches: RangeInclusive<u64>,
-        records: Records,
+        records: BatchRecordStream,
         fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
     ) -> Result<(), RepositoryFault> {
         let (mut first, last) = batches.into_inner();
         let before: Vec<_> = self.log().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
         let last_attestation = self.end_of(&before).await?.map_or(0, |end| end.last_attestation);
-        let mut feed = LogFeed { records, fetch_page, page: VecDeque::new(), last_attestation };
+        let mut feed = LogObjectBuilder { records, fetch_page, page: VecDeque::new(), last_attestation };
         while first <= last {
             let (mut object, head) = feed.object(first..=last, u64::MAX).await?;
             while head.batch == last

@@ -9,9 +9,9 @@ use ledger::identifier::canonical_bytes;
 use crate::retention::millis;
 use crate::{Repository, RepositoryFault};
 
-const RETENTION: &str = "retention";
-const HEADS: &str = "heads";
-const RESTORES: &str = "restores";
+const RETENTION_DIRECTORY: &str = "retention";
+const HEADS_DIRECTORY: &str = "heads";
+const RESTORES_DIRECTORY: &str = "restores";
 
 /// How long a repository keeps its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Repository {
         let period = |keep_ms| {
             if keep_ms == 0 { LogRetention::Forever } else { LogRetention::Period(Duration::from_millis(keep_ms)) }
         };
-        Ok(self.markers(RETENTION).await?.pop().map(|(_, keep_ms)| period(keep_ms)))
+        Ok(self.markers(RETENTION_DIRECTORY).await?.pop().map(|(_, keep_ms)| period(keep_ms)))
     }
 
     /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
@@ -45,13 +45,13 @@ impl Repository {
     /// If the storage fails, or a marker is corrupt.
     pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
         let keep_ms = if let LogRetention::Period(keep) = retention { millis(keep) } else { 0 };
-        match self.markers(RETENTION).await?.pop() {
+        match self.markers(RETENTION_DIRECTORY).await?.pop() {
             Some((_, recorded)) if recorded == keep_ms => Ok(()),
             last => {
                 if last.is_some() {
                     tracing::warn!(?retention, "the retention of the archive's log has changed");
                 }
-                self.mark(RETENTION, (last.map_or(1, |(number, _)| number + 1), keep_ms)).await
+                self.mark(RETENTION_DIRECTORY, (last.map_or(1, |(number, _)| number + 1), keep_ms)).await
             }
         }
     }
@@ -61,22 +61,22 @@ impl Repository {
     /// # Errors
     /// If the storage fails, or a marker is corrupt.
     pub async fn restores(&self) -> Result<Vec<ArchivedRestore>, RepositoryFault> {
-        let markers = self.markers(RESTORES).await?.into_iter();
+        let markers = self.markers(RESTORES_DIRECTORY).await?.into_iter();
         Ok(markers
             .map(|(restored_batch, previous_last_batch)| ArchivedRestore { restored_batch, previous_last_batch })
             .collect())
     }
 
     pub(crate) async fn add_restore(&self, restore: &ArchivedRestore) -> Result<(), RepositoryFault> {
-        self.mark(RESTORES, (restore.restored_batch, restore.previous_last_batch)).await
+        self.mark(RESTORES_DIRECTORY, (restore.restored_batch, restore.previous_last_batch)).await
     }
 
     pub(crate) async fn signed_head(&self) -> Result<Option<SignedHead>, RepositoryFault> {
         let mut missing = None;
         // the writer may replace the head between the two requests
-        while let Some(newest) = self.numbered(HEADS).await?.pop() {
-            match self.decoded(&path(HEADS, newest)).await {
-                Err(RepositoryFault::ObjectDamaged(_)) if missing.replace(newest) != Some(newest) => {}
+        while let Some(newest) = self.numbered(HEADS_DIRECTORY).await?.pop() {
+            match self.decoded(&path(HEADS_DIRECTORY, newest)).await {
+                Err(RepositoryFault::ObjectCorrupt(_)) if missing.replace(newest) != Some(newest) => {}
                 read => return read.map(Some),
             }
         }
@@ -89,7 +89,7 @@ impl Repository {
         signed: &SignedHead,
         previous: Option<ledger::Head>,
     ) -> Result<(), RepositoryFault> {
-        let name = |head: ledger::Head| path(HEADS, (head.batch, head.epoch));
+        let name = |head: ledger::Head| path(HEADS_DIRECTORY, (head.batch, head.epoch));
         self.put(&name(signed.head), canonical_bytes(signed)).await?;
         let replaced = previous.filter(|previous| previous.epoch == signed.head.epoch).map(name);
         // Ignore errors, because the storage may forbid deletion.

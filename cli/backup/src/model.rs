@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use self::clusters::{ModelCluster, ModelNode};
-use self::storage::{ModelStorage, Rights};
+use self::storage::{AccessRights, ModelStorage};
 use crate::guards::{DISABLED, Guard};
 use crate::readers::PIN_EXPIRY;
 use crate::recovery::plan;
@@ -29,17 +29,17 @@ use crate::writer::CLAIM_EXPIRY;
 use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterClaim, restorable};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const KEEP: Duration = Duration::from_secs(3600);
+const RETENTION: Duration = Duration::from_secs(3600);
 const PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(15 * 60),
     log_interval: Duration::from_secs(2 * 60),
-    keep: Some(KEEP),
+    keep: Some(RETENTION),
     keep_log: None,
 };
 const DAY_MS: u64 = 86_400_000;
 const START_MS: u64 = 20_000 * DAY_MS;
 const JUMP_MS: u64 = 400 * DAY_MS;
-const EVENTS: u64 = 70;
+const EVENTS_PER_RUN: u64 = 70;
 
 /// The clocks that jump during a run. The storage shares the writer's clock, as a local directory does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ enum ClockJumps {
     /// The ledger's clock jumps forward repeatedly.
     Ledger,
     BothOnce,
-    NoMore,
+    Disabled,
 }
 
 #[derive(Debug)]
@@ -117,7 +117,8 @@ impl BackupSimulation {
 
     /// Returns the heads that must be restorable: those within the last `RETENTION` of true time, and the newest.
     fn promised(&self) -> Vec<Head> {
-        let is_recent = |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::true_time_ms(head)) < KEEP;
+        let is_recent =
+            |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::true_time_ms(head)) < RETENTION;
         let newest = self.moments.values().last();
         let is_promised = |head: &&Head| {
             is_recent(head) || self.moments.get(&(head.batch + 1)).is_some_and(is_recent) || Some(*head) == newest
@@ -134,9 +135,9 @@ impl BackupSimulation {
             ClockJumps::Ledger => self.ledger_start_ms += JUMP_MS,
             ClockJumps::BothOnce => {
                 (self.local_start_ms, self.ledger_start_ms) = (START_MS + JUMP_MS, START_MS + JUMP_MS);
-                self.jumps = ClockJumps::NoMore;
+                self.jumps = ClockJumps::Disabled;
             }
-            ClockJumps::NoMore => return,
+            ClockJumps::Disabled => return,
         }
         self.count("leaps");
     }
@@ -144,7 +145,7 @@ impl BackupSimulation {
 
 /// One process of `seriatim backups run`.
 async fn write(shared: SharedSimulation, once: bool) {
-    let process = storage::start_process(&shared, Rights::Writer);
+    let process = storage::start_process(&shared, AccessRights::Writer);
     let started = Instant::now();
     let claim = match WriterClaim::take(process.repository()).await {
         Ok(claim) => claim,
@@ -198,12 +199,12 @@ async fn restore(repository: Repository, moment: Head, duration: Duration) -> Re
 }
 
 /// Slowly restores the oldest head that must be restorable, which retention will delete next.
-async fn slow_restore(shared: SharedSimulation, rights: Rights, duration: Duration) {
+async fn slow_restore(shared: SharedSimulation, rights: AccessRights, duration: Duration) {
     let Some(moment) = shared.get().promised().first().copied() else { return };
     let (process, started) = (storage::start_process(&shared, rights), Instant::now());
     let restored = restore(process.repository(), moment, duration).await;
     let mut simulation = shared.get();
-    let is_excused = rights == Rights::ReadOnly && started.elapsed() > grace(KEEP);
+    let is_excused = rights == AccessRights::ReadOnly && started.elapsed() > grace(RETENTION);
     simulation.require(restored.is_ok() || is_excused, || format!("a running restore failed: {restored:?}"));
     if simulation.promised().first() != Some(&moment) {
         simulation.count("restores that outlasted their moment");
@@ -216,7 +217,7 @@ async fn check(shared: &SharedSimulation) {
     let promised = shared.get().promised();
     let (Some(oldest), Some(newest)) = (promised.first(), promised.last()) else { return };
     let any = shared.get().choose(&promised);
-    let process = storage::start_process(shared, Rights::Checker);
+    let process = storage::start_process(shared, AccessRights::Checker);
     let listed = restorable(&process.repository()).await.unwrap();
     let is_listed =
         |moment: &&Head| listed.iter().any(|(first, last)| (first.batch..=last.batch).contains(&moment.batch));
@@ -246,12 +247,12 @@ fn cause_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, others: &
             }
             others.push(spawn_local(Box::pin(write(shared.clone(), true))));
         }
-        8 | 9 => others.push(spawn_local(slow_restore(shared.clone(), Rights::ReadOnly, 20 * MINUTE))),
+        8 | 9 => others.push(spawn_local(slow_restore(shared.clone(), AccessRights::ReadOnly, 20 * MINUTE))),
         10 => {
             let duration = MINUTE * simulation.choose(&[10, 100]);
-            others.push(spawn_local(slow_restore(shared.clone(), Rights::Reader, duration)));
+            others.push(spawn_local(slow_restore(shared.clone(), AccessRights::Reader, duration)));
         }
-        11..=13 if simulation.started.elapsed() > KEEP => simulation.jump(),
+        11..=13 if simulation.started.elapsed() > RETENTION => simulation.jump(),
         14..=19 => simulation.operate(),
         _ => simulation.endpoints = simulation.choose(&[[Some(0), Some(1)], [Some(1), Some(0)]]),
     }
@@ -266,7 +267,7 @@ async fn check_recovery(shared: &SharedSimulation) {
             simulation.local_start_ms = START_MS;
         }
     }
-    sleep(PIN_EXPIRY.max(KEEP) + grace(KEEP) + 4 * PLAN.snapshot_interval).await;
+    sleep(PIN_EXPIRY.max(RETENTION) + grace(RETENTION) + 4 * PLAN.snapshot_interval).await;
     check(shared).await;
     let mut simulation = shared.get();
     let age_ms = simulation.moments.values().last().map(|head| simulation.elapsed_ms() - clusters::true_time_ms(head));
@@ -303,7 +304,7 @@ async fn simulate(seed: u64) -> SharedSimulation {
         }
     });
     let (mut writer, mut others) = (supervised_writer(&shared), Vec::new());
-    for _ in 0..EVENTS {
+    for _ in 0..EVENTS_PER_RUN {
         let pause = Duration::from_secs(120 + shared.get().draw(240));
         sleep(pause).await;
         cause_event(&shared, &mut writer, &mut others);
@@ -345,18 +346,18 @@ fn every_moment_within_retention_can_be_restored() {
 #[ignore = "long"]
 fn planted_bugs_are_found_here() {
     for (guard, violation) in [
-        (Guard::Pins, "a running restore failed"),
-        (Guard::Grace, "a running restore failed"),
+        (Guard::SnapshotPins, "a running restore failed"),
+        (Guard::GracePeriod, "a running restore failed"),
         (Guard::Retries, "a running restore failed"),
         (Guard::LedgerClock, "is lost"),
         (Guard::LocalClock, "is lost"),
-        (Guard::Pause, "is lost"),
-        (Guard::Claim, "a healthy writer was replaced"),
-        (Guard::Fence, "two writers"),
-        (Guard::Incarnation, "two incarnations"),
-        (Guard::Ancestry, "two histories"),
-        (Guard::Members, "two histories"),
-        (Guard::Recheck, "two histories"),
+        (Guard::LongPauseExclusion, "is lost"),
+        (Guard::WriterClaim, "a healthy writer was replaced"),
+        (Guard::WriterFencing, "two writers"),
+        (Guard::IncarnationCheck, "two incarnations"),
+        (Guard::AncestryCheck, "two histories"),
+        (Guard::MembershipCheck, "two histories"),
+        (Guard::RecheckAfterSnapshot, "two histories"),
     ] {
         DISABLED.set(Some(guard));
         let seed = (0..60).find(|seed| run(*seed).get().violations.iter().any(|found| found.contains(violation)));

@@ -5,7 +5,7 @@ use seams::{Entropy, OsEntropy};
 
 /// How the objects of a repository are stored.
 #[derive(Clone)]
-pub(crate) enum Seal {
+pub(crate) enum ObjectProtection {
     /// The content followed by a BLAKE3 hash, which detects corruption but not forgery.
     Checksum,
     /// The content under AES-256-GCM, then the random salt from which the object's own key is derived.
@@ -25,7 +25,7 @@ fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
     blake3::keyed_hash(blake3::hash(name.as_bytes()).as_bytes(), content).into()
 }
 
-impl Seal {
+impl ObjectProtection {
     /// The number of bytes that the protection adds to each object.
     pub(crate) const fn overhead(&self) -> u64 {
         match self {
@@ -64,7 +64,7 @@ impl Seal {
     }
 }
 
-impl std::fmt::Debug for Seal {
+impl std::fmt::Debug for ObjectProtection {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Seal").finish_non_exhaustive()
     }
@@ -77,14 +77,14 @@ mod tests {
     #[test]
     fn an_object_opens_only_unchanged_under_its_name_and_key() {
         let content = b"a secret settlement".to_vec();
-        for (seal, readable) in [(Seal::Checksum, true), (Seal::Encryption([1; 32]), false)] {
+        for (seal, readable) in [(ObjectProtection::Checksum, true), (ObjectProtection::Encryption([1; 32]), false)] {
             let object = seal.close("a", content.clone());
             assert_eq!(u64::try_from(object.len() - content.len()), Ok(seal.overhead()));
             assert_eq!(object.starts_with(&content), readable);
             assert_eq!(object == seal.close("a", content.clone()), readable, "no key is used twice");
             assert_eq!(seal.open("a", object.clone()), Some(content.clone()));
             assert_eq!(seal.open("b", object.clone()), None);
-            assert_eq!(Seal::Encryption([2; 32]).open("a", object.clone()), None);
+            assert_eq!(ObjectProtection::Encryption([2; 32]).open("a", object.clone()), None);
             for place in 0..object.len() {
                 let mut changed = object.clone();
                 changed[place] ^= 1;

@@ -12,13 +12,13 @@ use seams::{OsEntropy, next_u64};
 use tokio::time::{sleep, timeout};
 
 use crate::guards::Guard;
-use crate::renewal::Renewal;
+use crate::renewal::RenewalTask;
 use crate::repository::numbers;
 use crate::snapshots::SnapshotName;
 use crate::store::CONTACT_TIMEOUT;
 use crate::{Repository, RepositoryFault};
 
-pub(crate) const READERS: &str = "readers";
+pub(crate) const PINS_DIRECTORY: &str = "readers";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// A pin expires this long after its last renewal: longer than a reader retries, and enough to start a failed restore again.
 pub(crate) const PIN_EXPIRY: Duration = Duration::from_secs(3600);
@@ -26,13 +26,13 @@ pub(crate) const PIN_EXPIRY: Duration = Duration::from_secs(3600);
 /// Protects a snapshot and the log after it from deletion. A pin that is dropped without being released expires later.
 /// The default value pins nothing.
 #[derive(Debug, Default)]
-pub struct SnapshotPin(Option<(Repository, String, Renewal)>);
+pub struct SnapshotPin(Option<(Repository, String, RenewalTask)>);
 
 impl SnapshotPin {
     /// Pins `snapshot` and renews the pin in the background. Only logs a warning if the repository cannot be written.
     pub(crate) async fn place(repository: &Repository, snapshot: &SnapshotName) -> Self {
         let repository = Repository { retry_timeout: CONTACT_TIMEOUT, ..repository.clone() };
-        let name = format!("{}-{}", snapshot.path_in(READERS), next_u64(&OsEntropy));
+        let name = format!("{}-{}", snapshot.path_in(PINS_DIRECTORY), next_u64(&OsEntropy));
         if let Err(fault) = repository.put(&name, Vec::new()).await {
             tracing::warn!(
                 %fault,
@@ -45,7 +45,7 @@ impl SnapshotPin {
             }
         }
         let renewing = (repository.clone(), name.clone());
-        let renewal = Renewal::spawn(async move {
+        let renewal = RenewalTask::spawn(async move {
             loop {
                 sleep(RENEWAL_INTERVAL).await;
                 if let Err(fault) = renewing.0.put(&renewing.1, Vec::new()).await {
@@ -69,8 +69,8 @@ impl Repository {
     /// Returns the pinned snapshots. Expired pins are deleted but still count in this call, so that their readers can
     /// renew them if the storage's clock has jumped.
     pub(crate) async fn pinned(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
-        let (pins, mut pinned, mut expired) = (self.list(READERS).await?, BTreeSet::new(), Vec::new());
-        if pins.is_empty() || !Guard::Pins.is_enabled() {
+        let (pins, mut pinned, mut expired) = (self.list(PINS_DIRECTORY).await?, BTreeSet::new(), Vec::new());
+        if pins.is_empty() || !Guard::SnapshotPins.is_enabled() {
             return Ok(pinned);
         }
         // Without a writer claim, for example on full storage, the storage's time is unknown and no pin expires.

@@ -153,7 +153,7 @@ impl RecoveryPlan {
 
     /// Replaces a corruption error with a more accurate error if retention has deleted the snapshot.
     async fn explained<T>(&self, read: Result<T, RepositoryFault>) -> Result<T, RepositoryFault> {
-        if matches!(read, Err(RepositoryFault::ObjectDamaged(_))) {
+        if matches!(read, Err(RepositoryFault::ObjectCorrupt(_))) {
             self.require_kept().await?;
         }
         read

@@ -4,15 +4,15 @@ use tokio::task::JoinHandle;
 
 /// A handle that aborts the renewal task when dropped.
 #[derive(Debug)]
-pub(crate) struct Renewal(JoinHandle<()>);
+pub(crate) struct RenewalTask(JoinHandle<()>);
 
-impl Renewal {
+impl RenewalTask {
     pub(crate) fn spawn(renewing: impl Future<Output = ()> + Send + 'static) -> Self {
         Self(tokio::spawn(renewing))
     }
 }
 
-impl Drop for Renewal {
+impl Drop for RenewalTask {
     fn drop(&mut self) {
         self.0.abort();
     }

@@ -11,14 +11,14 @@ use node::backup::BackupFault;
 use object_store::{ObjectMeta, ObjectStore};
 use serde::{Deserialize, Serialize};
 
-use crate::protection::Seal;
-use crate::store::{CONTACT_TIMEOUT, Objects, READER_RETRY_TIMEOUT, with_retries};
+use crate::protection::ObjectProtection;
+use crate::store::{CONTACT_TIMEOUT, ObjectStorage, READER_RETRY_TIMEOUT, with_retries};
 use crate::{RepositoryFault, StorageSettings, store};
 
-pub(crate) const DESCRIPTION: &str = "repository.json";
+pub(crate) const DESCRIPTION_FILE: &str = "repository.json";
 const FORMAT: &str = "seriatim-repository 1";
 /// The maximum number of objects to delete before checking again that this process is still the writer.
-const DELETIONS_MAX: usize = 256;
+const DELETIONS_PER_CHECK_MAX: usize = 256;
 
 /// A writer claim's sequence number, and a random number that breaks ties between writers that start together.
 pub(crate) type ClaimName = (u64, u64);
@@ -35,8 +35,8 @@ struct RepositoryDescription {
 /// The backups of one ledger.
 #[derive(Debug, Clone)]
 pub struct Repository {
-    pub(crate) objects: Arc<dyn Objects>,
-    pub(crate) seal: Seal,
+    pub(crate) objects: Arc<dyn ObjectStorage>,
+    pub(crate) seal: ObjectProtection,
     /// The directory of a local repository, or `None` for object storage.
     pub(crate) folder: Option<PathBuf>,
     /// How long a request is retried.
@@ -45,22 +45,24 @@ pub struct Repository {
     pub(crate) claim: Option<ClaimName>,
 }
 
-fn seal(key_file: Option<&Path>) -> Result<Seal, RepositoryFault> {
+fn seal(key_file: Option<&Path>) -> Result<ObjectProtection, RepositoryFault> {
     let secret =
         key_file.map(tls::read_seed).transpose().map_err(|fault| RepositoryFault::WrongKey(fault.to_string()))?;
-    Ok(secret.map_or(Seal::Checksum, Seal::Encryption))
+    Ok(secret.map_or(ObjectProtection::Checksum, ObjectProtection::Encryption))
 }
 
-async fn describe(objects: &dyn Objects, seal: &Seal) -> Result<(), RepositoryFault> {
-    let (encrypted, key_check) =
-        (matches!(seal, Seal::Encryption(_)), hex::encode(seal.close(DESCRIPTION, Vec::new())));
+async fn describe(objects: &dyn ObjectStorage, seal: &ObjectProtection) -> Result<(), RepositoryFault> {
+    let (encrypted, key_check) = (
+        matches!(seal, ObjectProtection::Encryption(_)),
+        hex::encode(seal.close(DESCRIPTION_FILE, Vec::new())),
+    );
     let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted, key_check };
     let description = Bytes::from(format!("{:#}\n", serde_json::json!(description)));
-    with_retries(CONTACT_TIMEOUT, || objects.store(DESCRIPTION, description.clone())).await
+    with_retries(CONTACT_TIMEOUT, || objects.store(DESCRIPTION_FILE, description.clone())).await
 }
 
 impl Repository {
-    pub(crate) fn new(objects: Arc<dyn Objects>, seal: Seal) -> Self {
+    pub(crate) fn new(objects: Arc<dyn ObjectStorage>, seal: ObjectProtection) -> Self {
         Self { objects, seal, folder: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
     }
 
@@ -79,7 +81,7 @@ impl Repository {
     /// Whether `location` may hold a repository: it is in object storage, or it contains `repository.json`.
     #[must_use]
     pub fn may_be_at(location: &str) -> bool {
-        store::is_remote(location) || Path::new(location).join(DESCRIPTION).exists()
+        store::is_remote(location) || Path::new(location).join(DESCRIPTION_FILE).exists()
     }
 
     /// Opens an existing repository with the storage settings in the environment.
@@ -107,14 +109,14 @@ impl Repository {
         let folder = (!store::is_remote(location)).then(|| location.into());
         let repository = Self { folder, ..Self::new(Arc::new(store::at(location, settings)?), seal) };
         let found =
-            with_retries(CONTACT_TIMEOUT, || repository.objects.fetch(DESCRIPTION)).await?.ok_or_else(missing)?;
+            with_retries(CONTACT_TIMEOUT, || repository.objects.fetch(DESCRIPTION_FILE)).await?.ok_or_else(missing)?;
         let found: RepositoryDescription = serde_json::from_slice(&found)
-            .map_err(|_malformed| RepositoryFault::ObjectDamaged(DESCRIPTION.to_owned()))?;
+            .map_err(|_malformed| RepositoryFault::ObjectCorrupt(DESCRIPTION_FILE.to_owned()))?;
         if found.format != FORMAT {
             return Err(BackupFault::FormatUnknown { found: found.format }.into());
         }
         let key_matches =
-            hex::decode(found.key_check).is_ok_and(|check| repository.seal.open(DESCRIPTION, check).is_some());
+            hex::decode(found.key_check).is_ok_and(|check| repository.seal.open(DESCRIPTION_FILE, check).is_some());
         let why = match (found.encrypted, key_file) {
             _ if key_matches => return Ok(repository),
             (true, None) => "the repository is encrypted: specify its key with --key-file",
@@ -122,7 +124,7 @@ impl Repository {
             (false, Some(_)) => {
                 "the repository is not encrypted: omit --key-file, or create a new, encrypted repository"
             }
-            (false, None) => return Err(RepositoryFault::ObjectDamaged(DESCRIPTION.to_owned())),
+            (false, None) => return Err(RepositoryFault::ObjectCorrupt(DESCRIPTION_FILE.to_owned())),
         };
         Err(RepositoryFault::WrongKey(why.to_owned()))
     }
@@ -158,10 +160,10 @@ impl Repository {
 
     /// Opens or creates an unencrypted repository in the given storage, such as a simulated one.
     pub async fn in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
-        if with_retries(CONTACT_TIMEOUT, || store.fetch(DESCRIPTION)).await?.is_none() {
-            describe(&store, &Seal::Checksum).await?;
+        if with_retries(CONTACT_TIMEOUT, || store.fetch(DESCRIPTION_FILE)).await?.is_none() {
+            describe(&store, &ObjectProtection::Checksum).await?;
         }
-        Ok(Self::new(Arc::new(store), Seal::Checksum))
+        Ok(Self::new(Arc::new(store), ObjectProtection::Checksum))
     }
 
     /// Whether `key_file`, which is `None` for no encryption, matches the `key_check` from a repository's
@@ -170,7 +172,7 @@ impl Repository {
     /// # Errors
     /// If the key file cannot be read.
     pub fn key_opens(key_file: Option<&Path>, key_check: &[u8]) -> Result<bool, RepositoryFault> {
-        Ok(seal(key_file)?.open(DESCRIPTION, key_check.to_vec()).is_some())
+        Ok(seal(key_file)?.open(DESCRIPTION_FILE, key_check.to_vec()).is_some())
     }
 
     pub(crate) async fn fetch(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryFault> {
@@ -179,8 +181,8 @@ impl Repository {
 
     /// Fails if the repository is gone, for example because its disk is no longer mounted, or has another writer now.
     pub(crate) async fn require_present(&self) -> Result<(), RepositoryFault> {
-        if self.fetch(DESCRIPTION).await?.is_none() {
-            return Err(RepositoryFault::StoreFailed(format!("{DESCRIPTION} has disappeared")));
+        if self.fetch(DESCRIPTION_FILE).await?.is_none() {
+            return Err(RepositoryFault::StoreFailed(format!("{DESCRIPTION_FILE} has disappeared")));
         }
         with_retries(self.retry_timeout, || self.require_claim().boxed()).await
     }
@@ -189,11 +191,11 @@ impl Repository {
         self.fetch(name)
             .await?
             .and_then(|object| self.seal.open(name, object))
-            .ok_or_else(|| RepositoryFault::ObjectDamaged(name.to_owned()))
+            .ok_or_else(|| RepositoryFault::ObjectCorrupt(name.to_owned()))
     }
 
     pub(crate) async fn decoded<T: borsh::BorshDeserialize>(&self, name: &str) -> Result<T, RepositoryFault> {
-        borsh::from_slice(&self.get(name).await?).map_err(|_malformed| RepositoryFault::ObjectDamaged(name.to_owned()))
+        borsh::from_slice(&self.get(name).await?).map_err(|_malformed| RepositoryFault::ObjectCorrupt(name.to_owned()))
     }
 
     pub(crate) async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), RepositoryFault> {
@@ -217,7 +219,7 @@ impl Repository {
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), RepositoryFault> {
-        for names in names.chunks(DELETIONS_MAX) {
+        for names in names.chunks(DELETIONS_PER_CHECK_MAX) {
             let attempt = || async {
                 self.require_claim().await?;
                 self.objects.remove(names).await

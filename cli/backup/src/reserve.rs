@@ -5,7 +5,7 @@
 
 use crate::{Repository, RepositoryFault};
 
-pub(crate) const RESERVE: &str = "reserve";
+pub(crate) const RESERVE_DIRECTORY: &str = "reserve";
 /// The maximum size of the reserve object. It equals the size of the largest other object, so the same request timeouts
 /// suffice.
 const RESERVE_BYTES_MAX: u64 = 8 << 20;
@@ -14,7 +14,7 @@ impl Repository {
     /// Reserves about `snapshot_bytes` of storage, up to `RESERVE_BYTES_MAX`.
     pub(crate) async fn reserve_space(&self, snapshot_bytes: u64) -> Result<(), RepositoryFault> {
         let bytes = snapshot_bytes.min(RESERVE_BYTES_MAX);
-        if self.list(RESERVE).await?.iter().any(|object| object.size >= bytes / 2) {
+        if self.list(RESERVE_DIRECTORY).await?.iter().any(|object| object.size >= bytes / 2) {
             return Ok(());
         }
         self.put(&path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
@@ -26,5 +26,5 @@ impl Repository {
 }
 
 fn path() -> String {
-    format!("{RESERVE}/space")
+    format!("{RESERVE_DIRECTORY}/space")
 }

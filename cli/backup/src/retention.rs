@@ -16,16 +16,16 @@ use std::time::Duration;
 use node::backup::BackupManifest;
 
 use crate::guards::Guard;
-use crate::snapshots::{CHUNKS, SnapshotName, chunk_names};
+use crate::snapshots::{CHUNKS_DIRECTORY, SnapshotName, chunk_names};
 use crate::{BackupPlan, LogRetention, Repository, RepositoryFault};
 
-pub(crate) const EXPIRED: &str = "expired";
+pub(crate) const EXPIRED_DIRECTORY: &str = "expired";
 /// The maximum grace period of an expired snapshot, chosen to be longer than a restore takes.
-const GRACE_MAX: Duration = Duration::from_secs(24 * 3600);
+const GRACE_PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The minimum `--keep` that gets a grace period. Shorter values are meant for experiments.
-const GRACE_FROM_KEEP: Duration = Duration::from_secs(60);
+const RETENTION_WITH_GRACE_MIN: Duration = Duration::from_secs(60);
 /// The maximum plausible difference between the local clock and the ledger's clock.
-const SKEW_MAX_MS: u64 = 3_600_000;
+const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;
 
 /// Simultaneous readings of the local clock and the ledger's clock, in milliseconds of Unix time.
 #[derive(Debug, Clone, Copy)]
@@ -50,12 +50,12 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 
 /// How long a snapshot can still be read after it has expired.
 pub(crate) fn grace(keep: Duration) -> Duration {
-    if keep < GRACE_FROM_KEEP { Duration::ZERO } else { GRACE_MAX.min(keep / 2) }
+    if keep < RETENTION_WITH_GRACE_MIN { Duration::ZERO } else { GRACE_PERIOD_MAX.min(keep / 2) }
 }
 
 /// Whether the storage accepts new objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Space {
+pub(crate) enum StorageSpace {
     Available,
     Full,
 }
@@ -79,7 +79,8 @@ impl Timeline {
         snapshots_ms.sort_unstable();
         let mut pauses: Vec<_> = snapshots_ms.windows(2).map(|pair| (pair[1] - pair[0], pair[1])).collect();
         pauses.sort_unstable();
-        let (longest_ms, pause_end_ms) = pauses.pop().filter(|_| Guard::Pause.is_enabled()).unwrap_or_default();
+        let (longest_ms, pause_end_ms) =
+            pauses.pop().filter(|_| Guard::LongPauseExclusion.is_enabled()).unwrap_or_default();
         let usual_ms = pauses.pop().map_or(0, |(length_ms, _)| length_ms).max(millis(interval).saturating_mul(2));
         Self { now_ms, pause_end_ms, pause_ms: if longest_ms > usual_ms { longest_ms } else { 0 } }
     }
@@ -94,7 +95,7 @@ impl Timeline {
 /// Returns when a snapshot was taken: the later of the time in its name and the time of its last batch. A time in the
 /// name that is in the future is ignored.
 fn time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: ClockReadings) -> u64 {
-    let is_possible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(SKEW_MAX_MS);
+    let is_possible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(CLOCK_SKEW_MAX_MS);
     let last_batch_ms = manifest.map_or(0, |manifest| manifest.head().log_time.unix_millis());
     if is_possible { snapshot.taken_ms.max(last_batch_ms) } else { last_batch_ms }
 }
@@ -106,11 +107,11 @@ impl Repository {
         &self,
         plan: &BackupPlan,
         clocks: ClockReadings,
-        space: Space,
+        space: StorageSpace,
     ) -> Result<usize, RepositoryFault> {
         let pinned = self.pinned().await?;
         let Some(keep) = plan.keep else { return Ok(0) };
-        if clocks.local_ms.abs_diff(clocks.ledger_ms) > SKEW_MAX_MS {
+        if clocks.local_ms.abs_diff(clocks.ledger_ms) > CLOCK_SKEW_MAX_MS {
             tracing::warn!(
                 ?clocks,
                 "this machine's clock differs from the ledger's, so retention uses the earlier time. Correct the \
@@ -122,14 +123,15 @@ impl Repository {
             let manifest = self.intact_manifest(&snapshot).await?;
             snapshots.push((snapshot, time_ms(&snapshot, manifest.as_ref(), clocks), manifest));
         }
-        let times = snapshots.iter().filter(|_| space == Space::Available).map(|(_, time_ms, _)| *time_ms).collect();
+        let times =
+            snapshots.iter().filter(|_| space == StorageSpace::Available).map(|(_, time_ms, _)| *time_ms).collect();
         let timeline = Timeline::new(clocks.earlier_ms(), times, plan.snapshot_interval);
         // Restoring the oldest retained point in time needs the last intact snapshot before that time.
         let old = snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.before(keep)).count();
         let unneeded = snapshots[..old].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
         // A snapshot may hold the only copy of batches that are missing from the archive.
         let unsearched = match (plan.keep_log, space) {
-            (Some(_), Space::Available) => {
+            (Some(_), StorageSpace::Available) => {
                 self.unsearched_snapshots(
                     self,
                     &self.missing_batches(plan, &self.log().await?, u64::MAX, clocks.local_ms).await?,
@@ -150,17 +152,21 @@ impl Repository {
             );
         }
         for (snapshot, _, manifest) in &expiring {
-            if let Some(manifest) = manifest.as_ref().filter(|_| space == Space::Available) {
+            if let Some(manifest) = manifest.as_ref().filter(|_| space == StorageSpace::Available) {
                 let content = [&clocks.ledger_ms.to_le_bytes()[..], manifest.to_json().to_string().as_bytes()].concat();
-                self.put(&snapshot.path_in(EXPIRED), content).await?;
+                self.put(&snapshot.path_in(EXPIRED_DIRECTORY), content).await?;
             }
             self.delete(vec![snapshot.path()]).await?;
         }
-        let grace = if Guard::Grace.is_enabled() && space == Space::Available { grace(keep) } else { Duration::ZERO };
-        for snapshot in self.snapshots_in(EXPIRED).await?.into_iter().filter(is_free) {
+        let grace = if Guard::GracePeriod.is_enabled() && space == StorageSpace::Available {
+            grace(keep)
+        } else {
+            Duration::ZERO
+        };
+        for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await?.into_iter().filter(is_free) {
             let expired = RepositoryFault::unless_damaged(self.expired_manifest(&snapshot).await)?;
             if grace.is_zero() || expired.is_none_or(|(since_ms, _)| since_ms <= timeline.before(grace)) {
-                self.delete(vec![snapshot.path_in(EXPIRED)]).await?;
+                self.delete(vec![snapshot.path_in(EXPIRED_DIRECTORY)]).await?;
             }
         }
         match (self.sweep().await?, plan.keep_log) {
@@ -185,30 +191,30 @@ impl Repository {
         for snapshot in self.snapshots().await? {
             manifests.push(self.manifest(&snapshot).await?);
         }
-        for snapshot in self.snapshots_in(EXPIRED).await? {
+        for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await? {
             let expired = RepositoryFault::unless_damaged(self.expired_manifest(&snapshot).await)?;
             manifests.extend(expired.map(|(_, manifest)| manifest));
         }
         let needed: BTreeSet<_> =
             manifests.iter().flat_map(|manifest| manifest.snapshot().files()).flat_map(chunk_names).collect();
         let Some(oldest) = readable.first() else { return Ok(None) };
-        let chunks = self.list(CHUNKS).await?.into_iter().map(|chunk| String::from(chunk.location));
+        let chunks = self.list(CHUNKS_DIRECTORY).await?.into_iter().map(|chunk| String::from(chunk.location));
         self.delete(chunks.filter(|chunk| !needed.contains(chunk)).collect()).await?;
         Ok(Some(oldest.batch))
     }
 
     /// Returns the time at which a snapshot expired, by the ledger's clock, and the snapshot's manifest.
     async fn expired_manifest(&self, snapshot: &SnapshotName) -> Result<(u64, BackupManifest), RepositoryFault> {
-        let name = snapshot.path_in(EXPIRED);
+        let name = snapshot.path_in(EXPIRED_DIRECTORY);
         let content = self.get(&name).await?;
-        let (since_ms, manifest) = content.split_first_chunk().ok_or(RepositoryFault::ObjectDamaged(name))?;
+        let (since_ms, manifest) = content.split_first_chunk().ok_or(RepositoryFault::ObjectCorrupt(name))?;
         Ok((u64::from_le_bytes(*since_ms), BackupManifest::read(manifest)?))
     }
 
     /// Lists all snapshots, including expired ones that are not deleted yet. Like [`Self::readable_manifest`], this
     /// reads `snapshots/` before `expired/`, so that a manifest that moves concurrently is not missed.
     pub(crate) async fn readable_snapshots(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
-        Ok(self.snapshots().await?.into_iter().chain(self.snapshots_in(EXPIRED).await?).collect())
+        Ok(self.snapshots().await?.into_iter().chain(self.snapshots_in(EXPIRED_DIRECTORY).await?).collect())
     }
 
     /// Reads a snapshot's manifest, even if the snapshot has expired. Logs a warning and returns `None` if the manifest
@@ -218,9 +224,9 @@ impl Repository {
         snapshot: &SnapshotName,
     ) -> Result<Option<BackupManifest>, RepositoryFault> {
         let read = self.manifest(snapshot).await;
-        if matches!(read, Err(RepositoryFault::ObjectDamaged(_))) {
+        if matches!(read, Err(RepositoryFault::ObjectCorrupt(_))) {
             match self.expired_manifest(snapshot).await {
-                Err(RepositoryFault::ObjectDamaged(_)) => {}
+                Err(RepositoryFault::ObjectCorrupt(_)) => {}
                 expired => {
                     tracing::warn!(
                         batch = snapshot.batch,

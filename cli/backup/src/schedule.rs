@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::guards::Guard;
 use crate::lineage::Lineage;
 use crate::log::{LogEnd, continuation};
-use crate::retention::{ClockReadings, Space};
+use crate::retention::{ClockReadings, StorageSpace};
 use crate::snapshots::announcement;
 use crate::source::{BackupNode, NodeReport};
 use crate::store::WRITER_RETRY_TIMEOUT;
@@ -27,13 +27,13 @@ use crate::{BackupMetrics, LogRetention, PreviousRepository, Repository, Reposit
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a running node may take to catch up or to regain its quorum. The same limit applies to storage outages.
 const CATCH_UP_TIMEOUT: Duration = WRITER_RETRY_TIMEOUT;
-const CONTACT_PAUSE: Duration = Duration::from_millis(500);
+const CONTACT_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The initial and the maximum backoff after a failed snapshot.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 /// How many attestations a new log overlaps with its snapshot. A snapshot does not record which attestations it
 /// contains, so the log starts this far before the attestations of the snapshot's last batch. A restore skips
 /// duplicates. If provers lagged by more, they attest the remaining batches again.
-const ATTESTATIONS_BEFORE: u64 = 1_000;
+const ATTESTATION_OVERLAP: u64 = 1_000;
 
 /// How often backups are taken, and how far back a restore can go.
 #[derive(Debug, Clone, Copy)]
@@ -143,7 +143,7 @@ impl<N: BackupNode> BackupJob<N> {
     pub async fn free_space(&self) -> Result<(), RepositoryFault> {
         let (_, ledger_ms) = self.with_node(0, async |node: &N| Ok(self.admit(node).await?.1.time_ms)).await?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
-        let expired_snapshots = self.repository.expire(&self.plan, clocks, Space::Full).await?;
+        let expired_snapshots = self.repository.expire(&self.plan, clocks, StorageSpace::Full).await?;
         self.has_released_reserve.store(true, Ordering::Relaxed);
         self.repository.release_reserve().await?;
         tracing::warn!(
@@ -214,7 +214,7 @@ impl<N: BackupNode> BackupJob<N> {
                 Ok(snapshots) => break snapshots,
                 Err(fault) => self.count_failure("snapshot", fault)?,
             }
-            sleep(RETRY.0).await;
+            sleep(RETRY_BACKOFF.0).await;
         };
         // Derive the schedule from the stored snapshots, so that a restart does not change it. Ignore future times,
         // which come from a wrong clock.
@@ -225,12 +225,12 @@ impl<N: BackupNode> BackupJob<N> {
             let age = self.now().saturating_sub(self.metrics.borrow().snapshot_time);
             let _due_or_needed =
                 timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_due.notified()).await;
-            let mut pause = RETRY.0;
+            let mut pause = RETRY_BACKOFF.0;
             while let Err(fault) = self.snapshot(&|_, _| {}).await {
                 self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_of_storage());
                 self.count_failure("snapshot", fault)?;
                 sleep(pause).await;
-                pause = RETRY.1.min(2 * pause);
+                pause = RETRY_BACKOFF.1.min(2 * pause);
             }
             self.log_due.notify_one();
         }
@@ -280,7 +280,7 @@ impl<N: BackupNode> BackupJob<N> {
             if problems.is_empty() || started.elapsed() >= CONTACT_TIMEOUT {
                 return Err(self.no_node_fault(&problems, others));
             }
-            sleep(CONTACT_PAUSE).await;
+            sleep(CONTACT_RETRY_DELAY).await;
         }
     }
 
@@ -350,7 +350,7 @@ impl<N: BackupNode> BackupJob<N> {
         self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
         // An expiry failure does not fail the snapshot. Otherwise, storage that forbids deletion would cause endless
         // snapshots.
-        let expired = self.repository.expire(&self.plan, clocks, Space::Available).await;
+        let expired = self.repository.expire(&self.plan, clocks, StorageSpace::Available).await;
         let expired_snapshots = expired.or_else(|fault| self.count_failure("expiry", fault).map(|()| 0))?;
         let (batch, bytes) = (manifest.head().batch, manifest.snapshot().total_bytes());
         tracing::info!(node = manifest.origin().node, batch, bytes, new_bytes, expired_snapshots, "snapshot stored");
@@ -372,7 +372,7 @@ impl<N: BackupNode> BackupJob<N> {
         taken_ms: u64,
     ) -> Result<ClockReadings, RepositoryFault> {
         let checked = async {
-            if !Guard::Recheck.is_enabled() {
+            if !Guard::RecheckAfterSnapshot.is_enabled() {
                 return Ok((self.lineage.lock().await, before.clone()));
             }
             let (guard, report) = self.admit(node).await?;
@@ -480,7 +480,7 @@ impl<N: BackupNode> BackupJob<N> {
             let near = node.attestation_near(head.batch).await?;
             return Ok(Some(LogEnd {
                 head,
-                last_attestation: near.saturating_sub(ATTESTATIONS_BEFORE),
+                last_attestation: near.saturating_sub(ATTESTATION_OVERLAP),
                 attempted: None,
             }));
         }
@@ -509,7 +509,7 @@ async fn while_catching_up<T>(mut step: impl AsyncFnMut() -> Result<T, Repositor
             return Err(problem.into());
         }
         tracing::warn!(%problem, "no node can serve a current backup yet: retrying");
-        sleep(RETRY.0).await;
+        sleep(RETRY_BACKOFF.0).await;
     }
 }
 

@@ -10,11 +10,11 @@ use proto::wire::backup_part::Part;
 use proto::{Problem, ProblemKind, wire};
 use storage::FileEntry;
 
-use crate::source::Parts;
+use crate::source::SnapshotStream;
 use crate::{Repository, RepositoryFault};
 
-pub(crate) const SNAPSHOTS: &str = "snapshots";
-pub(crate) const CHUNKS: &str = "chunks";
+pub(crate) const SNAPSHOTS_DIRECTORY: &str = "snapshots";
+pub(crate) const CHUNKS_DIRECTORY: &str = "chunks";
 /// Files are split into objects of this size, so that requests are short and an interrupted upload leaves no partial
 /// data.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -30,7 +30,7 @@ pub struct SnapshotName {
 
 impl SnapshotName {
     pub(crate) fn path(&self) -> String {
-        self.path_in(SNAPSHOTS)
+        self.path_in(SNAPSHOTS_DIRECTORY)
     }
 
     pub(crate) fn path_in(&self, folder: &str) -> String {
@@ -39,7 +39,7 @@ impl SnapshotName {
 }
 
 pub(crate) fn chunk_name(file: &FileEntry, offset: u64) -> String {
-    format!("{CHUNKS}/{}-{offset}", file.hash())
+    format!("{CHUNKS_DIRECTORY}/{}-{offset}", file.hash())
 }
 
 pub(crate) fn chunk_names(file: &FileEntry) -> impl Iterator<Item = String> {
@@ -53,7 +53,7 @@ fn invalid_snapshot(what: &str) -> RepositoryFault {
 impl Repository {
     /// The complete snapshots, oldest first.
     pub async fn snapshots(&self) -> Result<Vec<SnapshotName>, RepositoryFault> {
-        self.snapshots_in(SNAPSHOTS).await
+        self.snapshots_in(SNAPSHOTS_DIRECTORY).await
     }
 
     pub(crate) async fn snapshots_in(&self, folder: &str) -> Result<Vec<SnapshotName>, RepositoryFault> {
@@ -81,7 +81,7 @@ impl Repository {
 
     /// Returns a predicate that tests whether all chunks of a file are currently stored at their full length.
     pub(crate) async fn stored_files(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
-        let chunks = self.list(CHUNKS).await?.into_iter();
+        let chunks = self.list(CHUNKS_DIRECTORY).await?.into_iter();
         let lengths: BTreeMap<String, u64> =
             chunks.map(|chunk| (chunk.location.into(), chunk.size.saturating_sub(self.seal.overhead()))).collect();
         Ok(move |file: &FileEntry| {
@@ -113,7 +113,7 @@ impl Repository {
     pub(crate) async fn add_files(
         &self,
         begin: wire::BackupBegin,
-        mut parts: Parts,
+        mut parts: SnapshotStream,
         taken_ms: u64,
         progress: BackupProgress<'_>,
     ) -> Result<(BackupManifest, u64), RepositoryFault> {
@@ -143,7 +143,7 @@ impl Repository {
 
     /// Stores one file as chunks. The last chunk is written only if the file's hash matches, so a file with all its
     /// chunks is known to be correct.
-    async fn add_file(&self, number: u32, file: &FileEntry, parts: &mut Parts) -> Result<(), RepositoryFault> {
+    async fn add_file(&self, number: u32, file: &FileEntry, parts: &mut SnapshotStream) -> Result<(), RepositoryFault> {
         let (mut hasher, mut buffer) = (blake3::Hasher::new(), Vec::new());
         for name in chunk_names(file) {
             while buffer.len() < CHUNK_BYTES && hasher.count() < file.length() {
@@ -172,12 +172,12 @@ impl Repository {
 }
 
 /// Reads the first message of a snapshot stream, which carries the manifest.
-pub(crate) async fn announcement(parts: &mut Parts) -> Result<wire::BackupBegin, RepositoryFault> {
+pub(crate) async fn announcement(parts: &mut SnapshotStream) -> Result<wire::BackupBegin, RepositoryFault> {
     let Part::Begin(begin) = next_part(parts).await? else { return Err(invalid_snapshot("has no manifest")) };
     Ok(begin)
 }
 
-async fn next_part(parts: &mut Parts) -> Result<Part, Problem> {
+async fn next_part(parts: &mut SnapshotStream) -> Result<Part, Problem> {
     let broken = |why: &str| {
         Problem::new(ProblemKind::Unreachable, format!("the snapshot transfer from the node was interrupted: {why}"))
     };

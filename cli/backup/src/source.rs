@@ -15,9 +15,9 @@ use proto::{Problem, ProblemKind, wire};
 use crate::guards::Guard;
 
 /// Consecutive batches from a node.
-pub type Records = BoxStream<'static, Result<BatchRecord, Problem>>;
+pub type BatchRecordStream = BoxStream<'static, Result<BatchRecord, Problem>>;
 /// A snapshot from a node: its manifest, then its files.
-pub type Parts = BoxStream<'static, Result<wire::BackupPart, tonic::Status>>;
+pub type SnapshotStream = BoxStream<'static, Result<wire::BackupPart, tonic::Status>>;
 
 /// Distinguishes clusters whose ledgers have the same name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -43,7 +43,7 @@ impl NodeReport {
     /// Fails if the node's address now serves a different incarnation. The next report identifies that incarnation's
     /// ledger.
     pub(crate) fn require_incarnation(&self, now: &[u8]) -> Result<(), Problem> {
-        if self.identity.incarnation == now || !Guard::Incarnation.is_enabled() {
+        if self.identity.incarnation == now || !Guard::IncarnationCheck.is_enabled() {
             return Ok(());
         }
         let why = "the cluster at a node's address was upgraded or replaced during the backup: run the backup again";
@@ -59,14 +59,14 @@ pub trait BackupNode {
     /// Returns the node's state after the node has caught up with its cluster.
     async fn report(&self) -> Result<NodeReport, Problem>;
     /// Streams batches, starting at `from_batch`.
-    async fn records(&self, from_batch: u64) -> Result<Records, Problem>;
+    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem>;
     /// Returns a page of attestations, starting at number `from`. The page is empty only if there are no more
     /// attestations.
     async fn attestations(&self, from: u64) -> Result<Vec<Numbered>, Problem>;
     /// Returns the number of the first attestation that covers `batch`, or else the number of the newest attestation.
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem>;
     /// A new snapshot, without the files that the request lists as known.
-    async fn snapshot(&self, request: wire::BackupRequest) -> Result<Parts, Problem>;
+    async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem>;
     /// Returns the node's current head if a majority of the voters sign it promptly.
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem>;
     /// Returns the root hashes of the requested Merkle subtrees that the node still retains.

@@ -26,17 +26,17 @@ pub(crate) const READER_RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The minimum number of attempts, because one attempt that times out can use up the whole retry timeout.
 const ATTEMPTS_MIN: u32 = 3;
 /// The initial and the maximum backoff between attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));
 
-pub(crate) type Request<'a, T> = BoxFuture<'a, Result<T, RepositoryFault>>;
+pub(crate) type StorageFuture<'a, T> = BoxFuture<'a, Result<T, RepositoryFault>>;
 
 /// Storage for named objects. Each call makes one attempt, and [`RepositoryFault::StoreUnavailable`] means that a retry
 /// may succeed.
-pub(crate) trait Objects: Debug + Send + Sync {
-    fn fetch<'a>(&'a self, name: &'a str) -> Request<'a, Option<Vec<u8>>>;
-    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()>;
-    fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>>;
-    fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()>;
+pub(crate) trait ObjectStorage: Debug + Send + Sync {
+    fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>>;
+    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()>;
+    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
+    fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()>;
     /// Lists at least the objects whose names are between `after` and `until`. `until` may be set only if listings are
     /// sorted.
     fn partial_listing<'a>(
@@ -44,13 +44,13 @@ pub(crate) trait Objects: Debug + Send + Sync {
         folder: &'a str,
         _after: &'a str,
         _until: Option<&'a str>,
-    ) -> Request<'a, Vec<ObjectMeta>> {
+    ) -> StorageFuture<'a, Vec<ObjectMeta>> {
         self.listing(folder)
     }
 }
 
-impl Objects for Arc<dyn ObjectStore> {
-    fn fetch<'a>(&'a self, name: &'a str) -> Request<'a, Option<Vec<u8>>> {
+impl ObjectStorage for Arc<dyn ObjectStore> {
+    fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>> {
         async move {
             match self.get(&name.into()).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -60,11 +60,11 @@ impl Objects for Arc<dyn ObjectStore> {
         .boxed()
     }
 
-    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()> {
+    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()> {
         async move { Ok(self.put(&name.into(), content.into()).await.map(drop)?) }.boxed()
     }
 
-    fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>> {
+    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
         async move { Ok(self.list(Some(&folder.into())).try_collect().await?) }.boxed()
     }
 
@@ -73,7 +73,7 @@ impl Objects for Arc<dyn ObjectStore> {
         folder: &'a str,
         after: &'a str,
         until: Option<&'a str>,
-    ) -> Request<'a, Vec<ObjectMeta>> {
+    ) -> StorageFuture<'a, Vec<ObjectMeta>> {
         let is_wanted = move |object: &ObjectMeta| {
             std::future::ready(Ok(until.is_none_or(|until| object.location.as_ref() < until)))
         };
@@ -81,7 +81,7 @@ impl Objects for Arc<dyn ObjectStore> {
         async move { Ok(objects.try_collect().await?) }.boxed()
     }
 
-    fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
+    fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         let names: Vec<_> = names.iter().map(|name| Ok(name.as_str().into())).collect();
         let mut deleted = self.delete_stream(stream::iter(names).boxed());
         async move {
@@ -99,9 +99,9 @@ impl Objects for Arc<dyn ObjectStore> {
 /// Repeats a request while the storage is unavailable, for at least `retry_timeout`.
 pub(crate) async fn with_retries<'a, T>(
     retry_timeout: Duration,
-    attempt: impl Fn() -> Request<'a, T>,
+    attempt: impl Fn() -> StorageFuture<'a, T>,
 ) -> Result<T, RepositoryFault> {
-    let (started, mut attempts, mut pause) = (Instant::now(), 1, PAUSE.0);
+    let (started, mut attempts, mut pause) = (Instant::now(), 1, RETRY_BACKOFF.0);
     loop {
         match attempt().await {
             Err(RepositoryFault::StoreUnavailable(fault))
@@ -112,7 +112,7 @@ pub(crate) async fn with_retries<'a, T>(
             answer => return answer,
         }
         sleep(pause).await;
-        (attempts, pause) = (attempts + 1, PAUSE.1.min(2 * pause));
+        (attempts, pause) = (attempts + 1, RETRY_BACKOFF.1.min(2 * pause));
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    const WHOLE: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 5\r\netag: \"1\"\r\n\
+    const COMPLETE_RESPONSE: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 5\r\netag: \"1\"\r\n\
                          last-modified: Thu, 24 Dec 2026 17:30:00 GMT\r\n\r\nwhole";
 
     /// Reads an object from a mock S3 server that sends `responses` in order and then repeats the last. Also returns
@@ -176,7 +176,8 @@ mod tests {
     #[tokio::test]
     async fn failures_and_timeouts_are_retried_but_refusals_are_not() {
         let busy = "HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        let (read, requests) = fetch_from(vec!["", busy, &WHOLE[..WHOLE.len() - 2], WHOLE]).await;
+        let (read, requests) =
+            fetch_from(vec!["", busy, &COMPLETE_RESPONSE[..COMPLETE_RESPONSE.len() - 2], COMPLETE_RESPONSE]).await;
         assert!(read.unwrap().is_some_and(|read| read == b"whole") && requests >= 4);
         let (read, _) =
             fetch_from(vec!["HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"]).await;

@@ -17,18 +17,18 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::guards::Guard;
-use crate::lineage::CLUSTERS;
-use crate::log::LOG;
-use crate::readers::READERS;
-use crate::renewal::Renewal;
-use crate::repository::{ClaimName, DESCRIPTION, numbers};
-use crate::reserve::RESERVE;
-use crate::retention::EXPIRED;
-use crate::snapshots::{CHUNKS, SNAPSHOTS};
+use crate::lineage::IDENTITIES_DIRECTORY;
+use crate::log::LOG_DIRECTORY;
+use crate::readers::PINS_DIRECTORY;
+use crate::renewal::RenewalTask;
+use crate::repository::{ClaimName, DESCRIPTION_FILE, numbers};
+use crate::reserve::RESERVE_DIRECTORY;
+use crate::retention::EXPIRED_DIRECTORY;
+use crate::snapshots::{CHUNKS_DIRECTORY, SNAPSHOTS_DIRECTORY};
 use crate::store::{WRITER_RETRY_TIMEOUT, with_retries};
 use crate::{Repository, RepositoryFault};
 
-pub(crate) const WRITERS: &str = "writers";
+pub(crate) const WRITERS_DIRECTORY: &str = "writers";
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a claim stays valid without renewal. This allows several renewals to fail before the writer is replaced.
 pub(crate) const CLAIM_EXPIRY: Duration = Duration::from_secs(20);
@@ -52,12 +52,12 @@ struct ClaimContent {
 pub struct WriterClaim {
     repository: Repository,
     name: ClaimName,
-    renewal: Renewal,
+    renewal: RenewalTask,
     _lock: Option<File>,
 }
 
 fn path((number, writer): ClaimName) -> String {
-    format!("{WRITERS}/{number:020}-{writer}")
+    format!("{WRITERS_DIRECTORY}/{number:020}-{writer}")
 }
 
 fn kernel_value(name: &str) -> Option<String> {
@@ -81,8 +81,9 @@ impl WriterClaim {
         let name = (repository.wait_for_last_claim(&content).await?.saturating_add(1), next_u64(&OsEntropy));
         with_retries(repository.retry_timeout, || repository.store_claim(name, &content).boxed()).await?;
         repository.claim = Some(name);
-        let renewal = Renewal::spawn(repository.clone().renew(name, content));
-        let earlier: Vec<_> = repository.numbered(WRITERS).await?.into_iter().filter(|claim| *claim < name).collect();
+        let renewal = RenewalTask::spawn(repository.clone().renew(name, content));
+        let earlier: Vec<_> =
+            repository.numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|claim| *claim < name).collect();
         if earlier.iter().any(|(number, _)| *number == name.0) {
             // A competing writer that started at the same time may have a request in flight.
             sleep(CLAIM_EXPIRY).await;
@@ -114,14 +115,26 @@ impl WriterClaim {
 /// Removes unfinished uploads, which are files named `OBJECT#NUMBER` that no listing shows.
 fn remove_unfinished_uploads(folder: &Path) {
     // The writer creates this directory, so that it has permission to list the pins of any user.
-    drop(fs::create_dir(folder.join(READERS)));
+    drop(fs::create_dir(folder.join(PINS_DIRECTORY)));
     let of_archive = ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
-    for part in ["", SNAPSHOTS, EXPIRED, CHUNKS, LOG, CLUSTERS, READERS, WRITERS, RESERVE].into_iter().chain(of_archive)
+    for part in [
+        "",
+        SNAPSHOTS_DIRECTORY,
+        EXPIRED_DIRECTORY,
+        CHUNKS_DIRECTORY,
+        LOG_DIRECTORY,
+        IDENTITIES_DIRECTORY,
+        PINS_DIRECTORY,
+        WRITERS_DIRECTORY,
+        RESERVE_DIRECTORY,
+    ]
+    .into_iter()
+    .chain(of_archive)
     {
         for entry in fs::read_dir(folder.join(part)).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let Some((object, number)) = name.to_str().and_then(|name| name.split_once('#')) else { continue };
-            if number.parse::<u64>().is_ok() && (!part.is_empty() || object == DESCRIPTION) {
+            if number.parse::<u64>().is_ok() && (!part.is_empty() || object == DESCRIPTION_FILE) {
                 let file = entry.path();
                 match fs::remove_file(&file) {
                     Ok(()) => tracing::info!(file = %file.display(), "removed an unfinished upload"),
@@ -137,8 +150,8 @@ fn remove_unfinished_uploads(folder: &Path) {
 impl Repository {
     /// Fails if this handle has a writer claim and another writer has taken over. Does not retry.
     pub(crate) async fn require_claim(&self) -> Result<(), RepositoryFault> {
-        let Some(own) = self.claim.filter(|_| Guard::Fence.is_enabled()) else { return Ok(()) };
-        let claims = self.objects.listing(WRITERS).await?;
+        let Some(own) = self.claim.filter(|_| Guard::WriterFencing.is_enabled()) else { return Ok(()) };
+        let claims = self.objects.listing(WRITERS_DIRECTORY).await?;
         match claims.iter().filter_map(numbers::<2>).map(ClaimName::from).max() {
             Some(highest) if highest == own => Ok(()),
             Some(highest) if highest > own => {
@@ -151,7 +164,7 @@ impl Repository {
 
     /// Approximates the storage's clock by the modification time of this writer's claim, in milliseconds of Unix time.
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
-        let claims = self.list(WRITERS).await?;
+        let claims = self.list(WRITERS_DIRECTORY).await?;
         let own = claims.iter().find(|claim| numbers::<2>(claim).map(ClaimName::from) == self.claim);
         let gone = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
         Ok(own.ok_or_else(gone)?.last_modified.timestamp_millis())
@@ -168,7 +181,7 @@ impl Repository {
                 Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
             }
         }
-        let highest = self.numbered(WRITERS).await?.pop().unwrap_or_default();
+        let highest = self.numbered(WRITERS_DIRECTORY).await?.pop().unwrap_or_default();
         Err(RepositoryFault::SecondWriter(self.holder(highest).await))
     }
 
@@ -187,10 +200,10 @@ impl Repository {
     async fn wait_for_last_claim(&self, own: &ClaimContent) -> Result<u64, RepositoryFault> {
         let mut watched = None;
         loop {
-            let Some(highest) = self.numbered(WRITERS).await?.pop() else { return Ok(0) };
+            let Some(highest) = self.numbered(WRITERS_DIRECTORY).await?.pop() else { return Ok(0) };
             let content = self.claim_content(highest).await?;
             let is_unlocked = own.locked_by.is_some() && own.locked_by == content.locked_by;
-            if content.released || is_unlocked || !Guard::Claim.is_enabled() {
+            if content.released || is_unlocked || !Guard::WriterClaim.is_enabled() {
                 return Ok(highest.0);
             }
             let (seen, since) = watched.get_or_insert_with(|| {
@@ -217,7 +230,7 @@ impl Repository {
 
     async fn renew_once(&self, name: ClaimName, content: &ClaimContent) -> Result<(), RepositoryFault> {
         // Avoid writing into the mount point of an unmounted disk.
-        if self.folder.is_some() && self.objects.fetch(DESCRIPTION).await?.is_none() {
+        if self.folder.is_some() && self.objects.fetch(DESCRIPTION_FILE).await?.is_none() {
             return Ok(());
         }
         self.store_claim(name, content).await

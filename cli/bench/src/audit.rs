@@ -23,7 +23,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum wait for the next message of an update stream.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
 /// How many receipts are verified.
-const RECEIPTS: usize = 50;
+const RECEIPT_SAMPLE_SIZE: usize = 50;
 
 /// The end state that the ledger has to confirm.
 #[derive(Debug, Clone)]
@@ -223,9 +223,9 @@ async fn verify_receipts(nodes: &[Client], acknowledged: &[TransactionId], repor
     let keys: Vec<Party> =
         cluster.members.iter().filter(|member| member.voter).filter_map(|member| member.key).collect();
     let required = keys.len() / 2 + 1;
-    let step = (acknowledged.len() / RECEIPTS).max(1);
+    let step = (acknowledged.len() / RECEIPT_SAMPLE_SIZE).max(1);
     let mut verified = 0;
-    for (turn, id) in acknowledged.iter().step_by(step).take(RECEIPTS).enumerate() {
+    for (turn, id) in acknowledged.iter().step_by(step).take(RECEIPT_SAMPLE_SIZE).enumerate() {
         let Some(node) = nodes.get(turn % nodes.len()) else { continue };
         let receipt = match node.receipt(id).await {
             Ok(receipt) => receipt,

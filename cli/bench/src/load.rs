@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::meter::Meter;
 use crate::preload::preload;
-use crate::processes::{self, Watched};
+use crate::processes::{self, MonitoredProcess};
 use crate::report::Report;
 use crate::schedule::Schedule;
 use crate::signers::{Algorithm, PartyKeys, set_policies};
-use crate::sustained::Sustained;
+use crate::sustained::SustainedThroughput;
 use crate::trade::{Market, TradeFault, TradeOptions};
 
 /// The arrival model, which decides when settlements start.
@@ -28,7 +28,7 @@ pub enum Arrivals {
 
 /// The options of a run.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub struct LoadOptions {
     /// Whether settlements arrive in a closed loop or at a fixed rate.
     pub arrivals: Arrivals,
     /// The trading parties, and the number of settlements per transaction.
@@ -80,7 +80,7 @@ pub trait LoadObserver: Sync {
     fn begun(&self);
 }
 
-impl Load {
+impl LoadOptions {
     /// Runs the load against these nodes. Fills in the whole report except the findings of an audit.
     ///
     /// # Errors
@@ -88,7 +88,7 @@ impl Load {
     pub async fn run(
         self,
         nodes: &Access,
-        watched: &[Watched],
+        watched: &[MonitoredProcess],
         meter: &Arc<Meter>,
         observer: &dyn LoadObserver,
         report: &mut Report,
@@ -122,7 +122,7 @@ impl Load {
         meter.fill(report, self.duration.as_secs_f64());
         report.timeline = meter.seconds();
         processes::fill(report, watched, metrics);
-        report.sustained = Sustained::of(report);
+        report.sustained = SustainedThroughput::of(report);
         report.unknown = traded.unknown;
         report.problems.append(&mut traded.problems);
         done.acknowledged.append(&mut traded.acknowledged);
@@ -139,7 +139,7 @@ pub async fn trade(
     arrivals: Arrivals,
     begin: Instant,
     length: Duration,
-) -> crate::trade::Traded {
+) -> crate::trade::TradingSummary {
     match arrivals {
         Arrivals::OpenLoop(schedule) => market.trade_at(&connections, meter, schedule, begin, length).await,
         Arrivals::ClosedLoop => {

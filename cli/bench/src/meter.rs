@@ -13,12 +13,12 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
-use crate::report::{Latency, Offered, Report, SecondMetrics, number};
+use crate::report::{Latency, OfferedLoad, Report, SecondMetrics, number};
 
 /// The longest latency that is recorded exactly, in microseconds: ten minutes.
-const LATENCY_MAX: u64 = 600_000_000;
+const LATENCY_MICROS_MAX: u64 = 600_000_000;
 /// The significant digits of the latency histograms: first for the whole run, then for the many per-second histograms.
-const DIGITS: (u8, u8) = (3, 2);
+const SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
 
 /// The counts and latencies of one run. A progress display can read them while workers write.
 #[derive(Debug)]
@@ -59,7 +59,8 @@ struct Counts {
 
 impl Default for Meter {
     fn default() -> Self {
-        let measured = MeterState { whole: Counts::new(DIGITS.0), seconds: Vec::new(), rejected: BTreeMap::new() };
+        let measured =
+            MeterState { whole: Counts::new(SIGNIFICANT_DIGITS.0), seconds: Vec::new(), rejected: BTreeMap::new() };
         Self {
             whole: None,
             window: OnceLock::new(),
@@ -131,7 +132,7 @@ impl Meter {
     #[must_use]
     pub fn settlement_latencies(&self, period: usize) -> Vec<Latency> {
         let merged = |seconds: &[Counts]| {
-            let mut all = Counts::new(DIGITS.1).settlement_latency;
+            let mut all = Counts::new(SIGNIFICANT_DIGITS.1).settlement_latency;
             seconds.iter().for_each(|second| all += &second.settlement_latency);
             percentiles(&all)
         };
@@ -152,7 +153,7 @@ impl Meter {
         report.transaction_latency_ms = percentiles(&counts.transaction_latency);
         report.rejected = measured.rejected.clone();
         report.refused = counts.refused;
-        report.offered = (counts.offered > 0).then(|| Offered {
+        report.offered = (counts.offered > 0).then(|| OfferedLoad {
             settlements: counts.offered,
             settlements_per_second: per_second(counts.offered),
             pushed_back: counts.pushed_back,
@@ -213,7 +214,7 @@ impl Meter {
     fn time(&self, since: Instant, histogram: impl Fn(&mut Counts) -> &mut Histogram<u64>) {
         let now = Instant::now();
         let micros = now.saturating_duration_since(since).as_micros();
-        let latency = u64::try_from(micros).unwrap_or(LATENCY_MAX).min(LATENCY_MAX);
+        let latency = u64::try_from(micros).unwrap_or(LATENCY_MICROS_MAX).min(LATENCY_MICROS_MAX);
         let mut measured = self.lock();
         if self.second(since).is_some() {
             histogram(&mut measured.whole).saturating_record(latency);
@@ -231,7 +232,7 @@ impl Meter {
 impl MeterState {
     fn second(&mut self, index: usize) -> &mut Counts {
         while self.seconds.len() <= index {
-            self.seconds.push(Counts::new(DIGITS.1));
+            self.seconds.push(Counts::new(SIGNIFICANT_DIGITS.1));
         }
         &mut self.seconds[index]
     }
@@ -240,7 +241,7 @@ impl MeterState {
 impl Counts {
     fn new(digits: u8) -> Self {
         let histogram =
-            || Histogram::new_with_max(LATENCY_MAX, digits).expect("the bounds are constants that are allowed");
+            || Histogram::new_with_max(LATENCY_MICROS_MAX, digits).expect("the bounds are constants that are allowed");
         Self {
             settlements: 0,
             transactions: 0,

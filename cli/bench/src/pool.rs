@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 /// Idle workers, and the times at which waiting arrivals were due, oldest first.
 #[derive(Debug)]
-pub struct Pool<W> {
+pub struct WorkerPool<W> {
     idle: VecDeque<W>,
     waiting: VecDeque<Instant>,
     wait_max: Duration,
 }
 
-impl<W> Pool<W> {
+impl<W> WorkerPool<W> {
     /// A pool in which all workers are idle. Arrivals wait at most `wait_max`.
     #[must_use]
     pub fn new(workers: impl IntoIterator<Item = W>, wait_max: Duration) -> Self {
@@ -72,18 +72,18 @@ mod tests {
     enum PoolStep {
         Arrive,
         Release,
-        Pass(u64),
+        AdvanceTime(u64),
     }
 
     fn step() -> impl Strategy<Value = PoolStep> {
-        prop_oneof![Just(PoolStep::Arrive), Just(PoolStep::Release), (0_u64..800).prop_map(PoolStep::Pass)]
+        prop_oneof![Just(PoolStep::Arrive), Just(PoolStep::Release), (0_u64..800).prop_map(PoolStep::AdvanceTime)]
     }
 
     proptest! {
         #[test]
         fn every_arrival_starts_or_waits_or_is_given_up(workers in 1_usize..4, steps in prop::collection::vec(step(), 0..200)) {
             let wait_max = Duration::from_millis(1_000);
-            let mut pool = Pool::new(0..workers, wait_max);
+            let mut pool = WorkerPool::new(0..workers, wait_max);
             let mut now = Instant::now();
             let (mut busy, mut arrived, mut started, mut given_up) = (VecDeque::new(), 0, 0, 0);
             for step in steps {
@@ -93,7 +93,7 @@ mod tests {
                         arrived += 1;
                     }
                     PoolStep::Release => busy.pop_front().into_iter().for_each(|worker| pool.release(worker)),
-                    PoolStep::Pass(millis) => now += Duration::from_millis(millis),
+                    PoolStep::AdvanceTime(millis) => now += Duration::from_millis(millis),
                 }
                 while let Some(due) = pool.give_up(now) {
                     prop_assert!(now - due > wait_max);

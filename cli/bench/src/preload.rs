@@ -11,16 +11,16 @@ use crate::trade::TradeFault;
 
 /// The number of outputs per preload transaction. Each transaction is then about 100 KiB, so a 4 MiB bundle holds about
 /// 40.
-const OUTPUTS: u64 = 1_000;
+const OUTPUTS_PER_TRANSACTION: u64 = 1_000;
 /// The number of parties that own the outputs: enough to spread ownership evenly, and few enough to derive their keys
 /// quickly.
-const PARTIES: u64 = 10_000;
+const HOLDER_COUNT: u64 = 10_000;
 /// The maximum number of transactions in flight, which fills about two bundles.
-const OPEN_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 /// The transactions and the asset supply that preloading created.
 #[derive(Debug)]
-pub struct Preloaded {
+pub struct PreloadSummary {
     /// The ids of the committed issuance transactions.
     pub acknowledged: Vec<TransactionId>,
     /// The asset and its supply.
@@ -39,19 +39,20 @@ pub async fn preload(
     run: u64,
     outputs: u64,
     progress: &(dyn Fn(u64) + Sync),
-) -> Result<Preloaded, TradeFault> {
+) -> Result<PreloadSummary, TradeFault> {
     let issuer = key_of(run, "issuer of the preload");
     let asset = AssetType { issuer: issuer.party(), symbol: "LOAD".parse().expect("letters") };
     let holders: Vec<Party> =
-        (0..PARTIES.min(outputs)).map(|number| key_of(run, &format!("holder {number}")).party()).collect();
+        (0..HOLDER_COUNT.min(outputs)).map(|number| key_of(run, &format!("holder {number}")).party()).collect();
     let submitter = Submitter::start(client, SubmitterOptions::default());
-    let mut preloaded = Preloaded { acknowledged: Vec::new(), supply: (asset, Quantity::new(i128::from(outputs))) };
+    let mut preloaded =
+        PreloadSummary { acknowledged: Vec::new(), supply: (asset, Quantity::new(i128::from(outputs))) };
     let mut holder = holders.iter().cycle();
     let (mut asked, mut done) = (0, 0);
     let mut open = FuturesUnordered::new();
     while done < outputs {
-        while asked < outputs && open.len() < OPEN_MAX {
-            let count = OUTPUTS.min(outputs - asked);
+        while asked < outputs && open.len() < IN_FLIGHT_MAX {
+            let count = OUTPUTS_PER_TRANSACTION.min(outputs - asked);
             let mut builder = client.begin().await?;
             for owner in holder.by_ref().take(usize::try_from(count).unwrap_or(usize::MAX)) {
                 builder.issue(asset, *owner, Quantity::new(1));

@@ -11,22 +11,22 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use crate::report::{ProcessMetrics, ProcessSample, Report, Resources, number};
 
 /// Time between two samples.
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Unit of the blocks that a file occupies, in bytes (stat(2)).
 const BLOCK_BYTES: u64 = 512;
 
 /// The role under which node processes are reported.
-pub const NODES: &str = "nodes";
+pub const NODE_ROLE: &str = "nodes";
 /// The role under which validator processes are reported.
-pub const VALIDATORS: &str = "validators";
+pub const VALIDATOR_ROLE: &str = "validators";
 /// The role under which prover processes are reported.
-pub const PROVERS: &str = "provers";
+pub const PROVER_ROLE: &str = "provers";
 /// The role and the name of the process that generates the load.
 pub const LOAD_GENERATOR: &str = "load generator";
 
 /// A process whose resource usage is measured.
 #[derive(Debug, Clone)]
-pub struct Watched {
+pub struct MonitoredProcess {
     /// The process's display name.
     pub name: String,
     /// The process's role. Measurements of processes with the same role are added up.
@@ -37,7 +37,7 @@ pub struct Watched {
     pub data: Option<PathBuf>,
 }
 
-impl Watched {
+impl MonitoredProcess {
     /// This process, which generates the load.
     #[must_use]
     pub fn load_generator() -> Self {
@@ -46,7 +46,7 @@ impl Watched {
 }
 
 /// Samples the processes from `begin` for `duration`. A process that has exited gets no further samples.
-pub async fn sample(watched: &[Watched], begin: Instant, length: Duration) -> Vec<ProcessMetrics> {
+pub async fn sample(watched: &[MonitoredProcess], begin: Instant, length: Duration) -> Vec<ProcessMetrics> {
     let mut metrics: Vec<ProcessMetrics> = watched
         .iter()
         .map(|process| ProcessMetrics {
@@ -56,7 +56,7 @@ pub async fn sample(watched: &[Watched], begin: Instant, length: Duration) -> Ve
         })
         .collect();
     let mut zero: Vec<Option<f64>> = vec![None; watched.len()];
-    let mut ticks = interval_at(begin, INTERVAL);
+    let mut ticks = interval_at(begin, SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
@@ -85,7 +85,7 @@ pub fn usage(pid: u32) -> Option<(f64, u64)> {
 }
 
 /// Adds the processes' resources to the report, in total and per committed transaction.
-pub fn fill(report: &mut Report, watched: &[Watched], metrics: Vec<ProcessMetrics>) {
+pub fn fill(report: &mut Report, watched: &[MonitoredProcess], metrics: Vec<ProcessMetrics>) {
     let mut resources = Resources::default();
     let mut by_role: BTreeMap<String, f64> = BTreeMap::new();
     for process in &metrics {
@@ -131,8 +131,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_running_processes_are_sampled() {
-        let gone = Watched { name: "gone".to_owned(), role: NODES, pid: u32::MAX, data: None };
-        let watched = [Watched::load_generator(), gone];
+        let gone = MonitoredProcess { name: "gone".to_owned(), role: NODE_ROLE, pid: u32::MAX, data: None };
+        let watched = [MonitoredProcess::load_generator(), gone];
         let metrics = sample(&watched, Instant::now(), Duration::ZERO).await;
         assert_eq!(metrics.iter().map(|process| process.samples.len()).collect::<Vec<_>>(), [1, 0]);
         let mut report = Report { transactions_committed: 4, ..Report::default() };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::stages::StageMinute;
-use crate::sustained::Sustained;
+use crate::sustained::SustainedThroughput;
 
 /// Percentiles of a latency, in milliseconds unless stated otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
@@ -23,7 +23,7 @@ pub struct Latency {
 
 /// The load that an open loop offered during the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
-pub struct Offered {
+pub struct OfferedLoad {
     /// The number of settlements that were scheduled to start.
     pub settlements: u64,
     /// The scheduled rate, in settlements per second.
@@ -180,7 +180,7 @@ pub struct Report {
     pub problems: Vec<String>,
     /// The load that an open loop offered.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub offered: Option<Offered>,
+    pub offered: Option<OfferedLoad>,
     /// The flags that the load was started with, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
@@ -194,7 +194,7 @@ pub struct Report {
     pub resources: Option<Resources>,
     /// How the end of a long run compares with its beginning.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sustained: Option<Sustained>,
+    pub sustained: Option<SustainedThroughput>,
     /// For each minute, the time spent in each pipeline stage and the bottleneck.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stages: Vec<StageMinute>,

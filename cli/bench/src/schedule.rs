@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-const NANOS: u128 = 1_000_000_000;
+const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 /// Arrivals at a fixed rate; arrival 0 is due at the start. Each time is computed from the start, so it does not drift.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Schedule {
     #[must_use]
     pub fn due(&self, arrival: u64) -> Duration {
         let settlements = u128::from(arrival) * u128::from(self.settlements_per_arrival);
-        let nanos = settlements * NANOS / u128::from(self.settlements_per_second);
+        let nanos = settlements * NANOS_PER_SECOND / u128::from(self.settlements_per_second);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
@@ -33,7 +33,7 @@ impl Schedule {
     #[must_use]
     pub fn arrivals_before(&self, time: Duration) -> u64 {
         let nanos_by_rate = time.as_nanos() * u128::from(self.settlements_per_second);
-        let arrivals = nanos_by_rate.div_ceil(u128::from(self.settlements_per_arrival) * NANOS);
+        let arrivals = nanos_by_rate.div_ceil(u128::from(self.settlements_per_arrival) * NANOS_PER_SECOND);
         u64::try_from(arrivals).unwrap_or(u64::MAX)
     }
 }

@@ -10,7 +10,7 @@ use ledger::{ClusterId, Party, Signature};
 use crate::party::key_of;
 use crate::trade::TradeFault;
 
-const THRESHOLD: u8 = 2;
+const SIGNATURE_THRESHOLD: u8 = 2;
 /// The number of policy changes in flight.
 const IN_FLIGHT_MAX: usize = 256;
 
@@ -76,8 +76,11 @@ impl PartyKeys {
         let Some((id, officers)) = &self.policy else { return prepared.sign(&self.founding) };
         let message = prepared.policy_message(&self.party(), id);
         // Skip verifying these signatures, which would cost the load generator as much CPU time as all validators use.
-        let signatures =
-            officers.iter().take(THRESHOLD.into()).map(|key| (key.public_key(), key.sign(&message))).collect();
+        let signatures = officers
+            .iter()
+            .take(SIGNATURE_THRESHOLD.into())
+            .map(|key| (key.public_key(), key.sign(&message)))
+            .collect();
         Ok(prepared.with_verified(self.party(), Authorization::Policy { id: *id, signatures }))
     }
 
@@ -93,7 +96,7 @@ impl PartyKeys {
 }
 
 fn policy_of(officers: &[OfficerKey]) -> Policy {
-    let quorum = Quorum::new(THRESHOLD, officers.iter().map(OfficerKey::public_key));
+    let quorum = Quorum::new(SIGNATURE_THRESHOLD, officers.iter().map(OfficerKey::public_key));
     Policy::new(quorum.clone(), quorum)
 }
 

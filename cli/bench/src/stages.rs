@@ -9,11 +9,11 @@ use crate::report::{Report, SecondMetrics, count, number};
 /// The length of each period for which stage times are reported, in seconds.
 pub const PERIOD_SECONDS: usize = 60;
 /// The label for CPU time that belongs to no pipeline stage, such as HTTP/2 processing.
-const OTHER: &str = "other";
+const OTHER_STAGE: &str = "other";
 /// The serial pipeline stages, which process one item at a time, and which every commit or proof goes through.
-const SERIAL: [&str; 2] = ["log_write", "apply"];
+const SERIAL_STAGES: [&str; 2] = ["log_write", "apply"];
 /// A resource that is busy for this share of the time is saturated.
-const SATURATED: f64 = 0.85;
+const SATURATION_THRESHOLD: f64 = 0.85;
 
 /// The CPU time and wait time of one pipeline stage in one process.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
@@ -52,7 +52,7 @@ pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
         rest -= times.cpu_seconds;
         stages.insert(stage.to_owned(), times);
     }
-    stages.insert(OTHER.to_owned(), StageTimes { cpu_seconds: rest, wait_seconds: 0.0 });
+    stages.insert(OTHER_STAGE.to_owned(), StageTimes { cpu_seconds: rest, wait_seconds: 0.0 });
     Some(stages)
 }
 
@@ -112,16 +112,16 @@ fn pause(timeline: &[SecondMetrics]) -> Option<String> {
 }
 
 fn bottleneck(processes: &StageSample, seconds: f64, machine_load: f64) -> String {
-    let serial = flattened(processes).filter(|(_, stage, _)| SERIAL.contains(stage));
+    let serial = flattened(processes).filter(|(_, stage, _)| SERIAL_STAGES.contains(stage));
     let busy =
         serial.map(|(process, stage, times)| (process, stage, (times.cpu_seconds + times.wait_seconds) / seconds));
     let Some((process, stage, share)) = busy.max_by(|one, other| one.2.total_cmp(&other.2)) else {
         return "unknown: no node's HTTP address serves the stage metrics".to_owned();
     };
     let busiest = format!("{stage} on {process} ({:.0} % busy)", share * 100.0);
-    if machine_load >= SATURATED {
+    if machine_load >= SATURATION_THRESHOLD {
         format!("this machine's CPUs ({:.0} % busy); then {busiest}", machine_load * 100.0)
-    } else if share >= SATURATED {
+    } else if share >= SATURATION_THRESHOLD {
         busiest
     } else {
         format!("no serial stage is saturated; the busiest is {busiest}")
@@ -138,7 +138,7 @@ impl StageMinute {
             let times = own.iter().filter_map(|stages| stages.get(stage)).map(|it| [it.cpu_seconds, it.wait_seconds]);
             Some((stage, times.reduce(|sum, next| [sum[0] + next[0], sum[1] + next[1]])?.map(|sum| sum * scale)))
         };
-        seams::stages::Stage::ALL.iter().map(|stage| stage.name()).chain([OTHER]).filter_map(mean).collect()
+        seams::stages::Stage::ALL.iter().map(|stage| stage.name()).chain([OTHER_STAGE]).filter_map(mean).collect()
     }
 }
 

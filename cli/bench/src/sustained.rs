@@ -11,13 +11,13 @@ use crate::processes::LOAD_GENERATOR;
 use crate::report::{ProcessSample, Report, SecondMetrics, count, number};
 
 /// The length of the baseline period at the start of the run, in seconds.
-const FIRST_SECONDS: usize = 60;
+const BASELINE_PERIOD_SECONDS: usize = 60;
 /// The length of the final period of the run, in seconds. It is long enough for several flushes and compactions.
-const LAST_SECONDS: usize = 180;
+const FINAL_PERIOD_SECONDS: usize = 180;
 
 /// A comparison of the throughput in the first minute of a run and in its last three minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Sustained {
+pub struct SustainedThroughput {
     /// Settlements per second in the first minute.
     pub first_settlements_per_second: f64,
     /// Settlements per second in the last three minutes.
@@ -28,19 +28,20 @@ pub struct Sustained {
     pub lowest_minute_share: f64,
 }
 
-impl Sustained {
+impl SustainedThroughput {
     /// Compares the start and the end of a run. Returns `None` if the run is shorter than four minutes, or if nothing
     /// settled in one of the two periods.
     #[must_use]
     pub fn of(report: &Report) -> Option<Self> {
         let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR)?.samples;
         let seconds = report.timeline.len();
-        let last_from = seconds.checked_sub(LAST_SECONDS).filter(|from| *from >= FIRST_SECONDS)?;
-        let first = Period::of(&report.timeline, samples, 0..FIRST_SECONDS)?;
-        let last = Period::of(&report.timeline, samples, last_from..seconds)?;
-        let share = |it: &Period| (it.rate * it.cpu_per_transaction) / (first.rate * first.cpu_per_transaction);
-        let minutes =
-            (0..seconds / 60).map(|minute| Period::of(&report.timeline, samples, 60 * minute..60 * (minute + 1)));
+        let last_from = seconds.checked_sub(FINAL_PERIOD_SECONDS).filter(|from| *from >= BASELINE_PERIOD_SECONDS)?;
+        let first = PeriodThroughput::of(&report.timeline, samples, 0..BASELINE_PERIOD_SECONDS)?;
+        let last = PeriodThroughput::of(&report.timeline, samples, last_from..seconds)?;
+        let share =
+            |it: &PeriodThroughput| (it.rate * it.cpu_per_transaction) / (first.rate * first.cpu_per_transaction);
+        let minutes = (0..seconds / 60)
+            .map(|minute| PeriodThroughput::of(&report.timeline, samples, 60 * minute..60 * (minute + 1)));
         Some(Self {
             first_settlements_per_second: first.rate,
             last_settlements_per_second: last.rate,
@@ -50,14 +51,14 @@ impl Sustained {
     }
 }
 
-struct Period {
+struct PeriodThroughput {
     /// Settlements per second.
     rate: f64,
     /// The load generator's CPU time per transaction, in seconds.
     cpu_per_transaction: f64,
 }
 
-impl Period {
+impl PeriodThroughput {
     fn of(timeline: &[SecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
         // a sample is taken just after its second has begun
         let cpu_at = |second: usize| Some(samples.iter().rfind(|it| it.seconds < count(second) + 0.5)?.cpu_seconds);
@@ -91,10 +92,13 @@ mod tests {
 
     #[test]
     fn a_slower_ledger_lowers_the_share_and_a_slower_machine_does_not() {
-        let percent = |report| Sustained::of(&report).map(|it| whole(it.corrected_share * 100.0 + 0.5));
+        let percent = |report| SustainedThroughput::of(&report).map(|it| whole(it.corrected_share * 100.0 + 0.5));
         assert_eq!(percent(run(240, 100, 1.0)), Some(100));
         assert_eq!(percent(run(900, 50, 1.0)), Some(50));
-        assert_eq!(Sustained::of(&run(900, 40, 2.0)).map(|it| whole(it.lowest_minute_share * 100.0 + 0.5)), Some(80));
+        assert_eq!(
+            SustainedThroughput::of(&run(900, 40, 2.0)).map(|it| whole(it.lowest_minute_share * 100.0 + 0.5)),
+            Some(80)
+        );
         assert_eq!(percent(run(900, 50, 2.0)), Some(100));
         assert_eq!([percent(run(239, 100, 1.0)), percent(run(240, 0, 1.0))], [None, None]);
     }

@@ -24,18 +24,18 @@ use crate::party::{created, key_of};
 use crate::schedule::Schedule;
 use crate::signers::{Algorithm, set_policies};
 
-use trade_context::{Pair, RETRY_TIMEOUT, TradeContext};
+use trade_context::{RETRY_TIMEOUT, TradeContext, TradingPair};
 
 /// How much of its own asset each party starts with.
 const INITIAL_BALANCE: i128 = 1_000_000_000_000;
 /// The number of outputs in each transaction that issues the initial balances.
-const ISSUE_OUTPUTS: usize = 200;
+const OUTPUTS_PER_ISSUANCE: usize = 200;
 /// The maximum number of problems to report, because many pairs often fail for the same reason.
 const PROBLEMS_MAX: usize = 20;
 
 /// The number of transactions that a settlement takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Steps {
+pub enum SettlementSteps {
     /// Both parties sign one transaction. They are in one process, so exchanging the signatures takes no time.
     One,
     /// The proposer locks its payment in one transaction, and the counterparty settles in a second.
@@ -48,7 +48,7 @@ pub struct TradeOptions {
     /// How many pairs trade at the same time, which is the number of open settlements.
     pub pairs: usize,
     /// Whether each settlement takes one transaction or two.
-    pub steps: Steps,
+    pub steps: SettlementSteps,
     /// Settlements per transaction.
     pub settlements_per_transaction: usize,
     /// Whether the same party takes part in every settlement.
@@ -83,13 +83,13 @@ pub enum TradeFault {
 #[derive(Debug)]
 pub struct Market {
     options: TradeOptions,
-    pairs: Vec<Pair>,
+    pairs: Vec<TradingPair>,
     assets: Vec<(AssetType, Quantity)>,
 }
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Traded {
+pub struct TradingSummary {
     /// All transactions that were acknowledged as committed, including those that issued assets.
     pub acknowledged: Vec<TransactionId>,
     /// The supply of each asset.
@@ -128,7 +128,7 @@ impl Market {
             issuer: issuers[side].party(),
             symbol: symbols[side].parse().expect("letters"),
         });
-        let mut pairs: Vec<Pair> = (0..options.pairs).map(|pair| Pair::new(&options, pair)).collect();
+        let mut pairs: Vec<TradingPair> = (0..options.pairs).map(|pair| TradingPair::new(&options, pair)).collect();
         let mut acknowledged = Vec::new();
         if options.policies.is_some() {
             let parties: BTreeMap<_, _> =
@@ -136,7 +136,7 @@ impl Market {
             set_policies(client, parties.into_values(), &|_| ()).await?;
         }
         for (side, issuer) in issuers.iter().enumerate() {
-            for chunk in pairs.chunks_mut(ISSUE_OUTPUTS) {
+            for chunk in pairs.chunks_mut(OUTPUTS_PER_ISSUANCE) {
                 let mut builder = client.begin().await?;
                 for pair in chunk.iter() {
                     builder.issue(assets[side], pair.sides[side].key.party(), Quantity::new(INITIAL_BALANCE));
@@ -167,7 +167,7 @@ impl Market {
     }
 
     /// Runs a closed loop, in which every pair settles repeatedly until `stop` is set.
-    pub async fn trade(self, connections: &[Client], meter: Arc<Meter>, stop: Arc<AtomicBool>) -> Traded {
+    pub async fn trade(self, connections: &[Client], meter: Arc<Meter>, stop: Arc<AtomicBool>) -> TradingSummary {
         let begun = Instant::now();
         let (trade_contexts, mut traded) = self.trade_contexts(connections, &meter);
         let workers = self.pairs.into_iter().enumerate().map(|(number, mut pair)| {
@@ -203,14 +203,14 @@ impl Market {
         schedule: Schedule,
         begin: Instant,
         length: Duration,
-    ) -> Traded {
+    ) -> TradingSummary {
         let (trade_contexts, mut traded) = self.trade_contexts(connections, &meter);
         open_loop::run(self.pairs, &trade_contexts, schedule, begin, length, &mut traded).await;
         traded.finish(begin, &trade_contexts)
     }
 
     /// Creates one context per connection, and an empty summary.
-    fn trade_contexts(&self, connections: &[Client], meter: &Arc<Meter>) -> (Vec<Arc<TradeContext>>, Traded) {
+    fn trade_contexts(&self, connections: &[Client], meter: &Arc<Meter>) -> (Vec<Arc<TradeContext>>, TradingSummary) {
         let unknown = Arc::new(AtomicU64::new(0));
         let trade_context = |client: &Client| {
             Arc::new(TradeContext {
@@ -224,13 +224,18 @@ impl Market {
             })
         };
         let supply = self.assets.clone();
-        let traded =
-            Traded { acknowledged: Vec::new(), supply, unknown: 0, problems: Vec::new(), elapsed: Duration::ZERO };
+        let traded = TradingSummary {
+            acknowledged: Vec::new(),
+            supply,
+            unknown: 0,
+            problems: Vec::new(),
+            elapsed: Duration::ZERO,
+        };
         (connections.iter().map(trade_context).collect(), traded)
     }
 }
 
-impl Traded {
+impl TradingSummary {
     fn note(&mut self, problem: &dyn std::fmt::Display) {
         if self.problems.len() < PROBLEMS_MAX {
             self.problems.push(problem.to_string());

@@ -6,12 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The file name of the test harness binary.
-pub const LABORATORY: &str = "seriatim-lab";
+pub const HARNESS_BINARY: &str = "seriatim-lab";
 /// The file name of the main binary.
-pub const PRODUCT: &str = "seriatim";
+pub const PRODUCT_BINARY: &str = "seriatim";
 /// The environment variable that names the `seriatim` binary under test. It defaults to the binary that started the
 /// test harness.
-pub const PRODUCT_VARIABLE: &str = "SERIATIM_PROGRAM";
+pub const PRODUCT_BINARY_VARIABLE: &str = "SERIATIM_PROGRAM";
 
 /// Finds a binary in the current executable's directory or on the `PATH`.
 #[must_use]
@@ -29,11 +29,14 @@ pub fn find(name: &str) -> Option<PathBuf> {
 /// If this process is the test harness and cannot find the `seriatim` binary.
 pub fn product() -> io::Result<PathBuf> {
     let own = env::current_exe()?;
-    if own.file_name() != Some(OsStr::new(LABORATORY)) {
+    if own.file_name() != Some(OsStr::new(HARNESS_BINARY)) {
         return Ok(own);
     }
-    let configured = env::var_os(PRODUCT_VARIABLE).map(PathBuf::from);
-    let missing =
-        || io::Error::other(format!("{PRODUCT} was not found in the same directory as {LABORATORY} or on the PATH"));
-    configured.or_else(|| find(PRODUCT)).ok_or_else(missing)
+    let configured = env::var_os(PRODUCT_BINARY_VARIABLE).map(PathBuf::from);
+    let missing = || {
+        io::Error::other(format!(
+            "{PRODUCT_BINARY} was not found in the same directory as {HARNESS_BINARY} or on the PATH"
+        ))
+    };
+    configured.or_else(|| find(PRODUCT_BINARY)).ok_or_else(missing)
 }

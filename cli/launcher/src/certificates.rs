@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::TlsIdentity;
-use tls::{Authority, Files, Issued, Role};
+use tls::{Authority, Files, IssuedCertificate, Role};
 
 use crate::fault::LocalFault;
 
@@ -12,7 +12,7 @@ use crate::fault::LocalFault;
 #[derive(Debug)]
 pub(crate) struct Certificates {
     authority: Authority,
-    pub(crate) operator: Issued,
+    pub(crate) operator: IssuedCertificate,
     pub(crate) identity: TlsIdentity,
 }
 

@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bench::processes::{NODES, PROVERS, VALIDATORS, Watched};
+use bench::processes::{MonitoredProcess, NODE_ROLE, PROVER_ROLE, VALIDATOR_ROLE};
 use client::{Access, Client};
 use ledger::Party;
 use relay::{Relay, Topology};
@@ -217,14 +217,14 @@ impl LocalCluster {
 
     /// The running processes, with the data directories of nodes and provers.
     #[must_use]
-    pub fn watched(&self) -> Vec<Watched> {
+    pub fn watched(&self) -> Vec<MonitoredProcess> {
         let watched = |role: &'static str, process: &LocalProcess, data: Option<PathBuf>| {
             let pid = process.child.as_ref()?.id();
-            Some(Watched { name: process.name.clone(), role, pid, data })
+            Some(MonitoredProcess { name: process.name.clone(), role, pid, data })
         };
-        let nodes = self.nodes.iter().map(|node| watched(NODES, node, Some(self.directory.join(&node.name))));
-        let validators = self.validators.iter().map(|validator| watched(VALIDATORS, validator, None));
-        let provers = self.provers.iter().map(|it| watched(PROVERS, it, Some(self.directory.join(&it.name))));
+        let nodes = self.nodes.iter().map(|node| watched(NODE_ROLE, node, Some(self.directory.join(&node.name))));
+        let validators = self.validators.iter().map(|validator| watched(VALIDATOR_ROLE, validator, None));
+        let provers = self.provers.iter().map(|it| watched(PROVER_ROLE, it, Some(self.directory.join(&it.name))));
         nodes.chain(validators).chain(provers).flatten().collect()
     }
 

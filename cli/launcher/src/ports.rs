@@ -16,7 +16,7 @@ use crate::options::LocalOptions;
 
 /// The range from which random ports are chosen. It is below the ephemeral port range, so that no outgoing connection
 /// takes the port of a stopped process.
-const PORTS: Range<u16> = 18_000..32_000;
+const RANDOM_PORT_RANGE: Range<u16> = 18_000..32_000;
 /// How many ports are tried before the start fails.
 const PORT_TRIES_MAX: usize = 10_000;
 
@@ -39,8 +39,8 @@ impl ReservedPorts {
     /// Reserves a random free port.
     pub(crate) fn reserve_any(&mut self) -> Result<u16, LocalFault> {
         for _ in 0..PORT_TRIES_MAX {
-            let offset = next_u64(&OsEntropy) % u64::from(PORTS.end - PORTS.start);
-            let port = PORTS.start + u16::try_from(offset).expect("within the range");
+            let offset = next_u64(&OsEntropy) % u64::from(RANDOM_PORT_RANGE.end - RANDOM_PORT_RANGE.start);
+            let port = RANDOM_PORT_RANGE.start + u16::try_from(offset).expect("within the range");
             match lock(port) {
                 Ok(lock) => {
                     self.0.insert(port, lock);

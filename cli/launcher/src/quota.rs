@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::fault::LocalFault;
 
-const MOUNT: &str = "/sys/fs/cgroup";
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The cgroup CPU period. A process that exhausts its quota pauses for the rest of the period, so with the kernel's
 /// default of 100 ms, every network hop of a bundle could take that long.
 const PERIOD_MICROS: u32 = 20_000;
@@ -18,9 +18,9 @@ pub(crate) struct CpuQuota(PathBuf);
 impl CpuQuota {
     /// Limits a running process to this percentage of one core.
     pub(crate) fn apply(pid: u32, percent: u16) -> Result<Self, LocalFault> {
-        Self::create(Path::new(MOUNT), pid, percent).map_err(|error| {
+        Self::create(Path::new(CGROUP_MOUNT), pid, percent).map_err(|error| {
             LocalFault::Refused(format!(
-                "cannot set a CPU quota under {MOUNT}: {error}. Run as root on a host with the cgroup CPU controller \
+                "cannot set a CPU quota under {CGROUP_MOUNT}: {error}. Run as root on a host with the cgroup CPU controller \
                  enabled, or omit --cpu-quota"
             ))
         })

@@ -29,10 +29,10 @@ use super::backups;
 use super::endpoints::{AdminConnection, Endpoints, NamedEndpoints, failed};
 use super::governor_key::{GovernorKey, GovernorKeys};
 use super::text::CommandOutput;
-use governors::{Preparation, SettingsEdit};
+use governors::{PrepareOptions, SettingsEdit};
 use status::{members, status};
 
-pub(super) use governors::{Appointment, appoint, certifiers, member_steps};
+pub(super) use governors::{AppointmentStatus, appoint, certifiers, member_steps};
 pub(super) use status::status_json;
 
 /// Inspect and administer a cluster.
@@ -98,7 +98,7 @@ enum AdminCommand {
         #[arg(long, value_name = "KEY", requires = "prepare")]
         node_key: Option<Party>,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Promote a learner that has caught up to a voter
     Promote(MemberArguments),
@@ -123,14 +123,14 @@ enum AdminCommand {
         #[arg(long, value_name = "KEY", requires = "prepare")]
         node_key: Option<Party>,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Remove a node. If the node is the leader, it transfers leadership first
     Remove(MemberArguments),
     /// Transfer leadership to a node
     ///
     /// If the nodes have --preferred-leaders, leadership returns to the first healthy node of that list after a few seconds.
-    TransferLeader(NodeNumber),
+    TransferLeader(NodeIdArgument),
     /// Take a snapshot on the node that receives this command
     Snapshot,
     Scrub(scrub::ScrubArguments),
@@ -165,7 +165,7 @@ enum AdminCommand {
         #[arg(value_parser = clap::value_parser!(u16).range(1..))]
         count: u16,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Register provers, so that the ledger accepts their attestations
     AddProver(PublicKeys),
@@ -177,7 +177,7 @@ enum AdminCommand {
         #[arg(value_parser = clap::value_parser!(u16).range(1..))]
         count: u16,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Activate the next protocol version, once every member runs a binary that supports it
     ///
@@ -185,7 +185,7 @@ enum AdminCommand {
     /// command is refused while any member still runs one.
     RaiseProtocol {
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Set the retention period of history. Older history is pruned from every node
     ///
@@ -197,7 +197,7 @@ enum AdminCommand {
         #[arg(value_name = "TIME", value_parser = parse_retention)]
         time: Retention,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Allow or deny pruning of batches that the required provers have not attested
     ///
@@ -208,7 +208,7 @@ enum AdminCommand {
         /// Whether pruning may delete unattested batches
         policy: PruningPolicy,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Allow or deny pruning of batches that the archive has not stored
     ///
@@ -219,7 +219,7 @@ enum AdminCommand {
         /// Whether pruning may delete unarchived batches
         policy: PruningPolicy,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Let attestation and pruning continue past batches that can no longer be proved
     ///
@@ -229,7 +229,7 @@ enum AdminCommand {
         #[arg(value_name = "FIRST-LAST", value_parser = batch_range)]
         batches: wire::BatchRange,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Set how long settlement references are retained for duplicate detection. The default is indefinitely
     ///
@@ -244,7 +244,7 @@ enum AdminCommand {
         #[arg(long)]
         allow_repeats: bool,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Make the ledger private, so that a party can read only the data that involves it
     ///
@@ -255,7 +255,7 @@ enum AdminCommand {
         #[arg(long)]
         confirm: bool,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Prepare a change that appoints the first governors or replaces the whole set
     ///
@@ -273,7 +273,7 @@ enum AdminCommand {
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
         required: u16,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Prepare a change that replaces one governor's key
     #[command(mut_arg("prepare", required))]
@@ -285,7 +285,7 @@ enum AdminCommand {
         #[arg(value_name = "NEW-KEY")]
         new: GovernorKey,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Prepare a change that replaces a node. The new node must already be running
     #[command(mut_arg("prepare", required))]
@@ -303,7 +303,7 @@ enum AdminCommand {
         #[arg(long, value_name = "KEY", requires = "prepare")]
         node_key: Option<Party>,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Prepare a change that approves a restore and replaces the lost nodes with the restored node
     #[command(mut_arg("prepare", required))]
@@ -312,13 +312,13 @@ enum AdminCommand {
         #[arg(long, value_name = "ID=HOST:PORT,…")]
         join: Option<MemberList>,
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Prepare an empty change that invalidates all other prepared changes, signed or not
     #[command(mut_arg("prepare", required))]
     VoidChanges {
         #[command(flatten)]
-        preparation: Preparation,
+        preparation: PrepareOptions,
     },
     /// Verify a change file, and show its effects and signatures. Works offline
     ShowChange {
@@ -379,7 +379,7 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
 }
 
 #[derive(Debug, Args)]
-struct NodeNumber {
+struct NodeIdArgument {
     /// Node id
     #[arg(value_name = "ID")]
     node: u64,
@@ -391,7 +391,7 @@ struct MemberArguments {
     #[arg(value_name = "ID")]
     node: u64,
     #[command(flatten)]
-    preparation: Preparation,
+    preparation: PrepareOptions,
 }
 
 #[derive(Debug, Args)]
@@ -426,7 +426,7 @@ struct PublicKeys {
     )]
     patience: Duration,
     #[command(flatten)]
-    preparation: Preparation,
+    preparation: PrepareOptions,
 }
 
 impl PublicKeys {
@@ -438,7 +438,7 @@ impl PublicKeys {
 impl AdminCommand {
     /// Returns the command's `--prepare` options and its edit to the governed settings, or `None` if the command
     /// changes no governed setting.
-    fn settings_edit(&self) -> Result<Option<(&Preparation, SettingsEdit)>, Problem> {
+    fn settings_edit(&self) -> Result<Option<(&PrepareOptions, SettingsEdit)>, Problem> {
         use SettingsEdit as Edit;
         let admit = |node: &u64, address: &String, key: &Option<Party>, replaces| Edit::AdmitNode {
             node: *node,
@@ -539,7 +539,7 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
     let (output, exit_code) = match executed {
         Ok(executed) => executed,
         Err(AdminFailure::Problem(problem)) => return Err(failed(&problem, as_json)),
-        Err(AdminFailure::Explained(problem)) => {
+        Err(AdminFailure::WithRemedy(problem)) => {
             if as_json {
                 println!("{}", json::problem(&problem));
             }
@@ -562,7 +562,7 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
 enum AdminFailure {
     Problem(Problem),
     /// An error whose message includes a remedy, so the error catalogue's generic advice is omitted.
-    Explained(Problem),
+    WithRemedy(Problem),
     Backup(BackupFault),
 }
 
@@ -570,7 +570,7 @@ enum AdminFailure {
 /// remedy.
 fn explained(problem: Problem) -> AdminFailure {
     if [ProblemKind::MembershipUnsafe, ProblemKind::BadRequest].contains(&problem.kind) {
-        AdminFailure::Explained(problem)
+        AdminFailure::WithRemedy(problem)
     } else {
         AdminFailure::Problem(problem)
     }
@@ -583,7 +583,7 @@ impl From<Problem> for AdminFailure {
         let has_own_remedy =
             ["--prepare", "needs TLS", "waits for provers"].iter().any(|remedy| problem.message.contains(remedy));
         if problem.kind == ProblemKind::MembershipUnsafe && has_own_remedy {
-            Self::Explained(problem)
+            Self::WithRemedy(problem)
         } else {
             Self::Problem(problem)
         }
@@ -591,7 +591,7 @@ impl From<Problem> for AdminFailure {
 }
 
 async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<CommandOutput, AdminFailure> {
-    if let Some((Preparation { prepare: Some(file), allow_stop }, edit)) = command.settings_edit()? {
+    if let Some((PrepareOptions { prepare: Some(file), allow_stop }, edit)) = command.settings_edit()? {
         return Box::pin(governors::prepare(endpoints, file, *allow_stop, edit)).await.map_err(explained);
     }
     let done = match command {
@@ -641,7 +641,7 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
                 .ask(|mut admin: AdminConnection| async move { admin.remove(wire::NodeRequest { node }).await })
                 .await
         }
-        AdminCommand::TransferLeader(NodeNumber { node }) => {
+        AdminCommand::TransferLeader(NodeIdArgument { node }) => {
             let ask =
                 |mut admin: AdminConnection| async move { admin.transfer_leader(wire::NodeRequest { node }).await };
             endpoints.ask(ask).await

@@ -14,7 +14,7 @@ use ::backup::{
     ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, PreviousRepository, RecoveryTarget, Repository,
     RepositoryFault, RepositoryRecord, SnapshotPin, WriterClaim, recover, restorable,
 };
-use ::node::backup::{Backup, BackupFault, FILES, MANIFEST};
+use ::node::backup::{Backup, BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use client::archive::{ArchivedRestore, LogArchive};
@@ -196,8 +196,8 @@ impl RecoveryArguments {
         let location = place.to_string_lossy();
         // Do not mistake an unrelated directory for an incomplete backup, because that error advises deleting the
         // directory.
-        let has_other_files = !place.join(MANIFEST).exists()
-            && !place.join(FILES).exists()
+        let has_other_files = !place.join(MANIFEST_FILE).exists()
+            && !place.join(FILES_DIRECTORY).exists()
             && place.read_dir().is_ok_and(|mut entries| entries.next().is_some());
         if self.until.is_none() && self.snapshot.is_none() && !Repository::may_be_at(&location) && !has_other_files {
             return Ok((Backup::open(place)?, SnapshotPin::default()));

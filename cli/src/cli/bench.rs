@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::output;
-use crate::harness::{self, LaboratoryArguments};
+use crate::harness::{self, HarnessArguments};
 
 // Options for writing a benchmark report. This is not a doc comment, because clap would use that as the command's
 // description.
@@ -49,20 +49,20 @@ pub(crate) enum BenchCommand {
     /// Measure settlements between many pairs of parties, in a closed loop or at a fixed rate
     Load(Box<load::LoadArguments>),
     /// Measure rate and latency against offered load, nodes and validators
-    Scale(LaboratoryArguments),
+    Scale(HarnessArguments),
     /// Measure every contention strategy, under the cost model of a slow ledger or at this ledger's own speed
-    Strategies(LaboratoryArguments),
+    Strategies(HarnessArguments),
     /// Measure parallel batches: throughput up to the proof, scaling, latency and dependency analysis
-    Synchrony(LaboratoryArguments),
+    Synchrony(HarnessArguments),
     /// Measure a large ledger under sustained load, including restarts, adding a node, a backup and pruning
-    Endurance(LaboratoryArguments),
+    Endurance(HarnessArguments),
     /// Compare two reports
-    Compare(LaboratoryArguments),
+    Compare(HarnessArguments),
     /// Measure proving cost by batch size, contention and chain length, with fresh or incremental solvers and a cold or
     /// warm cache. Needs no cluster
-    Prove(LaboratoryArguments),
+    Prove(HarnessArguments),
     /// Run microbenchmarks: encode, decode, verify, apply, commitments, flush
-    Micro(LaboratoryArguments),
+    Micro(HarnessArguments),
     /// Print the ports through which sites 2 and 3 reach a server, as JSON, and relay them until stopped
     #[command(hide = true)]
     Relay(relay::RelayArguments),

@@ -13,7 +13,7 @@ use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{Market, Steps, TradeOptions, Traded};
+use ::bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
 use client::trust::{Acceptance, TrustFile};
 use client::{Access, Client};
 use launcher::{LocalCluster, LocalOptions, healthy_validators};
@@ -40,7 +40,7 @@ Examples:
 )]
 pub(crate) struct DemoArguments {
     #[command(subcommand)]
-    other: Option<OtherDemo>,
+    other: Option<DemoCommand>,
     /// How long to run settlements, in seconds
     #[arg(long, default_value_t = 20, value_parser = parsers::seconds(4..=86_400))]
     seconds: u64,
@@ -71,12 +71,12 @@ pub(crate) struct DemoArguments {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum OtherDemo {
+enum DemoCommand {
     Day(day::DayArguments),
 }
 
 pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
-    if let Some(OtherDemo::Day(arguments)) = &arguments.other {
+    if let Some(DemoCommand::Day(arguments)) = &arguments.other {
         return day::run(arguments).await;
     }
     let mut stopping = std::pin::pin!(super::signals::asked_to_stop(false));
@@ -116,7 +116,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
     let meter = Arc::new(Meter::default());
     let trade = TradeOptions {
         pairs: arguments.pairs,
-        steps: Steps::Two,
+        steps: SettlementSteps::Two,
         settlements_per_transaction: arguments.settlements_per_tx,
         hot: false,
         policies: None,
@@ -161,7 +161,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
 
 /// Suggests commands to try next, with the binary's path as the user typed it.
 fn print_next() {
-    let program = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT.to_owned());
+    let program = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT_BINARY.to_owned());
     super::bench::warn_of_quick_build();
     println!("\nTry next:");
     for (command, what) in [
@@ -182,7 +182,7 @@ async fn trade_through_crash(
     meter: Arc<Meter>,
     length: Duration,
     stop: &Arc<AtomicBool>,
-) -> anyhow::Result<(Traded, Vec<String>)> {
+) -> anyhow::Result<(TradingSummary, Vec<String>)> {
     let connections: Vec<Client> =
         (0..cluster.endpoints().len()).map(|_| trading_client(cluster)).collect::<Result<_, _>>()?;
     let trading = tokio::spawn({
@@ -207,7 +207,7 @@ async fn trade_through_crash(
 }
 
 /// Adds the audit of the end state to the report.
-async fn audit_end_state(cluster: &LocalCluster, traded: &Traded, report: &mut Report) -> anyhow::Result<()> {
+async fn audit_end_state(cluster: &LocalCluster, traded: &TradingSummary, report: &mut Report) -> anyhow::Result<()> {
     report.unknown = traded.unknown;
     report.problems.extend(traded.problems.iter().cloned());
     if report.faults.len() < 2 && report.workload == "demo" {

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::desk::{Desk, DeskOptions, KeyFolder, StrategyChoice};
+use ::desk::{Desk, DeskOptions, KeyDirectory, StrategyChoice};
 use clap::{Args, Subcommand};
 use client::strategy::StrategyConfig;
 use client::trust::TrustFile;
@@ -28,9 +28,9 @@ use tls::{Files, Role};
 use super::endpoints::LOCAL_NODES;
 use super::role::{self, RoleArgs};
 
-const PORT: u16 = 7800;
-const DATA_DIR: &str = "data/desk";
-const STRATEGY: &str = "shards:4:200";
+const DEFAULT_PORT: u16 = 7800;
+const DEFAULT_DATA_DIR: &str = "data/desk";
+const DEFAULT_STRATEGY: &str = "shards:4:200";
 /// How long the desk tries to reach any node before it reports that none is reachable. The desk keeps retrying
 /// afterwards.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -149,7 +149,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
     type Error = ConfigFault;
 
     fn try_from(settings: DeskSettings) -> Result<Self, ConfigFault> {
-        let data_dir = settings.data_dir.unwrap_or_else(|| DATA_DIR.into());
+        let data_dir = settings.data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         let given = settings.endpoints.iter().flat_map(AddressList::as_slice).map(|node| node.as_str().to_owned());
         let given: Vec<String> = given.collect();
         let of_asset = |text: &str| {
@@ -162,7 +162,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
             list_items(service::settings::unquoted(settings.asset_strategies.as_deref().unwrap_or_default()))
                 .into_iter();
         let strategies = StrategyChoice {
-            usual: strategy(settings.strategy.as_deref().unwrap_or(STRATEGY))?,
+            usual: strategy(settings.strategy.as_deref().unwrap_or(DEFAULT_STRATEGY))?,
             by_asset: by_asset.map(of_asset).collect::<Result<_, ConfigFault>>()?,
         };
         Ok(Self {
@@ -170,7 +170,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
             trust: settings.trust,
             accept_lost: settings.accept_lost,
             endpoints: if given.is_empty() { LOCAL_NODES.map(str::to_owned).into() } else { given },
-            http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, PORT).into()),
+            http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into()),
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             log_format: settings.log_format.unwrap_or_default(),
             locations: DeskLocations {
@@ -179,7 +179,7 @@ impl TryFrom<DeskSettings> for DeskConfig {
                 token_file: settings.token_file.clone(),
             },
             options: DeskOptions {
-                keys: Arc::new(KeyFolder(settings.keys.unwrap_or_else(|| data_dir.join("keys")))),
+                keys: Arc::new(KeyDirectory(settings.keys.unwrap_or_else(|| data_dir.join("keys")))),
                 address_book: settings.address_book.unwrap_or_else(|| data_dir.join(AddressBook::FILE)),
                 token_file: settings.token_file.unwrap_or_else(|| data_dir.join("admin.token")),
                 data_dir,

@@ -12,9 +12,9 @@ use std::time::Duration;
 use ::bench::meter::Meter;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
-use ::bench::trade::{Market, Steps, TradeOptions};
+use ::bench::trade::{Market, SettlementSteps, TradeOptions};
 use anyhow::Context as _;
-use checker::{Replay, ReplayCopy};
+use checker::{Replay, ReplayCheckpoint};
 use client::Client;
 use client::trust::{Trust, TrustFile};
 use launcher::{LocalCluster, LocalDesk, LocalOptions, Topology};
@@ -25,9 +25,9 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::endpoints::{LOCAL_NODES, QUIET_WAIT};
+use super::endpoints::{LOCAL_NODES, WAIT_MESSAGE_DELAY};
 use super::http::{ServerTrust, get};
-use super::signals::INTERRUPTED;
+use super::signals::EXIT_INTERRUPTED;
 use super::trust::TRUST_FILE;
 use super::{fresh_run, progress, view};
 
@@ -35,7 +35,7 @@ use super::{fresh_run, progress, view};
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the final verification waits for a leader: enough for several elections.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(20);
-const READY_PAUSE: Duration = Duration::from_millis(50);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Run a local cluster for development
 ///
@@ -118,7 +118,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     let mut stopping = tokio::spawn(super::signals::asked_to_stop(false));
     let mut cluster = tokio::select! {
         started = LocalCluster::start_across(&options, &arguments.topology) => started?,
-        _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+        _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
     // A ledger in a persistent data directory may already be private from an earlier run.
     let auditor = match arguments.private || (options.tls && cluster.client()?.is_private().await?) {
@@ -128,7 +128,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     if arguments.governors {
         tokio::select! {
             governed = cluster.govern() => governed?,
-            _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+            _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
         }
     }
     let node_keys = node_keys(&cluster).await?;
@@ -140,12 +140,12 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         desk.inspect_err(|fault| eprintln!("The web UI is unavailable because the desk did not start: {fault}")).ok();
     tokio::select! {
         () = wait_for_desk_and_provers(&cluster, desk.as_ref()) => {}
-        _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+        _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     }
     if arguments.example {
         tokio::select! {
             added = example::add(&cluster, desk.as_ref(), &trust) => added.context("cannot create the example parties")?,
-            _asked = &mut stopping => return Ok(ExitCode::from(INTERRUPTED)),
+            _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
         }
     }
     let mut footer = String::new();
@@ -161,7 +161,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
             );
         }
         if arguments.example {
-            println!("alice has USD and bob has BOND. Their keys are saved in {}", example::KEYS);
+            println!("alice has USD and bob has BOND. Their keys are saved in {}", example::KEY_DIRECTORY);
         }
         let kills: Vec<_> =
             cluster.node_process_ids().map(|(node, id)| format!("`kill -9 {id}` for node {node}")).collect();
@@ -183,7 +183,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         let client = cluster.client()?;
         let trade = TradeOptions {
             pairs: arguments.pairs,
-            steps: Steps::Two,
+            steps: SettlementSteps::Two,
             settlements_per_transaction: 1,
             hot: false,
             policies: None,
@@ -221,7 +221,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
 /// process that does not become ready only causes a warning, because the nodes are still useful.
 async fn wait_for_desk_and_provers(cluster: &LocalCluster, desk: Option<&LocalDesk>) {
     let access = cluster.access();
-    let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let provers = cluster.prover_endpoints().into_iter().map(|address| ("prover", address));
     for (role, address) in provers.chain(desk.map(|desk| ("desk", desk.http.clone()))) {
         if let Err(fault) = wait_until_ready(trust, role, &address).await {
@@ -241,12 +241,12 @@ async fn wait_until_ready(trust: ServerTrust<'_>, role: &str, address: &str) -> 
             Err(fault) if is_refused(address).await => return Err(fault.context("it has exited")),
             Err(fault) => format!("{fault:#}"),
         };
-        anyhow::ensure!(started.elapsed() + READY_PAUSE < READY_TIMEOUT, reason);
-        if started.elapsed() >= QUIET_WAIT && !has_reported {
+        anyhow::ensure!(started.elapsed() + READY_POLL_INTERVAL < READY_TIMEOUT, reason);
+        if started.elapsed() >= WAIT_MESSAGE_DELAY && !has_reported {
             eprintln!("waiting for the {role} at {address}: {reason}");
             has_reported = true;
         }
-        sleep(READY_PAUSE).await;
+        sleep(READY_POLL_INTERVAL).await;
     }
 }
 
@@ -293,12 +293,12 @@ async fn replay_start(cluster: &LocalCluster, client: &Client) -> anyhow::Result
     };
     let identity = client.cluster().await?.identity;
     let access = cluster.access();
-    let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let mut newest: Option<Replay> = None;
     for address in cluster.prover_endpoints() {
         let (status, bytes) = get(trust, &address, "/v1/replay-copy").await?;
         if status.is_success() {
-            let replay = ReplayCopy::from_bytes(&bytes)?.replay(identity.cluster, client.nonce())?;
+            let replay = ReplayCheckpoint::from_bytes(&bytes)?.replay(identity.cluster, client.nonce())?;
             newest = newest.filter(|newest| newest.frontier().batch >= replay.frontier().batch).or(Some(replay));
         }
     }
@@ -435,8 +435,8 @@ mod tests {
             }
             anyhow::Ok(())
         };
-        tokio::try_join!(wait_until_ready(ServerTrust::Anybody, "prover", &address), server)?;
-        let exited = wait_until_ready(ServerTrust::Anybody, "prover", "127.0.0.1:1").await;
+        tokio::try_join!(wait_until_ready(ServerTrust::Plaintext, "prover", &address), server)?;
+        let exited = wait_until_ready(ServerTrust::Plaintext, "prover", "127.0.0.1:1").await;
         assert!(exited.is_err_and(|fault| fault.to_string() == "it has exited"));
         Ok(())
     }

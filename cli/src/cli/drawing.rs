@@ -7,23 +7,23 @@ use std::fmt::Write as _;
 use ledger::dependency::{Conflict, ConflictKind};
 use prover::graph::{Graph, GraphNode};
 
-const COLUMN: usize = 96;
-const ROW: usize = 34;
+const COLUMN_WIDTH: usize = 96;
+const ROW_HEIGHT: usize = 34;
 const MARGIN: usize = 24;
-const HEADER: usize = 92;
-const RADIUS: usize = 11;
+const HEADER_HEIGHT: usize = 92;
+const NODE_RADIUS: usize = 11;
 /// Width of the legend.
 const LEGEND_WIDTH: usize = 760;
 /// The maximum number of connected components to draw. Further components are only counted.
 const COMPONENTS_MAX: usize = 60;
 /// Width at which the next component starts a new row.
-const WIDTH: usize = 1_200;
+const WRAP_WIDTH: usize = 1_200;
 
-const INK: &str = "#424a53";
-const PALE: &str = "#8c959f";
-const COMMITTED: &str = "#1f6feb";
-const REJECTED: &str = "#c1121f";
-const PATH: &str = "#bf8700";
+const TEXT_COLOR: &str = "#424a53";
+const MUTED_TEXT_COLOR: &str = "#8c959f";
+const COMMITTED_COLOR: &str = "#1f6feb";
+const REJECTED_COLOR: &str = "#c1121f";
+const CRITICAL_PATH_COLOR: &str = "#bf8700";
 
 struct Coordinates {
     x: usize,
@@ -42,22 +42,22 @@ pub fn svg(name: &str, graph: &Graph) -> String {
     let omitted = connected.len().saturating_sub(COMPONENTS_MAX);
     connected.truncate(COMPONENTS_MAX);
     let mut places: BTreeMap<usize, Coordinates> = BTreeMap::new();
-    let (mut x, mut y, mut tallest, mut width) = (MARGIN, HEADER, 0, LEGEND_WIDTH);
+    let (mut x, mut y, mut tallest, mut width) = (MARGIN, HEADER_HEIGHT, 0, LEGEND_WIDTH);
     for members in connected {
         let (columns, rows) = extent(graph, members);
-        if x > MARGIN && x + columns * COLUMN > WIDTH {
-            (x, y, tallest) = (MARGIN, y + tallest * ROW + ROW / 2, 0);
+        if x > MARGIN && x + columns * COLUMN_WIDTH > WRAP_WIDTH {
+            (x, y, tallest) = (MARGIN, y + tallest * ROW_HEIGHT + ROW_HEIGHT / 2, 0);
         }
         lay_out(graph, members, (x, y), &mut places);
-        x += columns * COLUMN;
+        x += columns * COLUMN_WIDTH;
         tallest = tallest.max(rows);
         width = width.max(x);
     }
-    let height = y + tallest * ROW + MARGIN;
+    let height = y + tallest * ROW_HEIGHT + MARGIN;
     let width = width + MARGIN;
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" \
-         font-family=\"system-ui, sans-serif\" font-size=\"11\" fill=\"{INK}\">\n\
+         font-family=\"system-ui, sans-serif\" font-size=\"11\" fill=\"{TEXT_COLOR}\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
          <text x=\"{MARGIN}\" y=\"28\" font-size=\"16\" font-weight=\"600\">{name}: transactions {}, levels {}</text>\n\
          <text x=\"{MARGIN}\" y=\"47\">{alone} transactions without conflicts are not drawn{}</text>\n",
@@ -94,7 +94,10 @@ fn lay_out(graph: &Graph, members: &[usize], (x, y): (usize, usize), places: &mu
     for number in members {
         let Some(node) = graph.nodes.get(*number) else { continue };
         let row = rows.entry(node.level).or_default();
-        let place = Coordinates { x: x + (node.level - first) * COLUMN + COLUMN / 2, y: y + *row * ROW + ROW / 2 };
+        let place = Coordinates {
+            x: x + (node.level - first) * COLUMN_WIDTH + COLUMN_WIDTH / 2,
+            y: y + *row * ROW_HEIGHT + ROW_HEIGHT / 2,
+        };
         *row += 1;
         places.insert(*number, place);
     }
@@ -116,9 +119,9 @@ fn legend(text: &mut String) {
     push(
         text,
         format_args!(
-            "<circle cx=\"{x}\" cy=\"66\" r=\"6\" fill=\"#fff\" stroke=\"{REJECTED}\" stroke-width=\"2\"/>\
+            "<circle cx=\"{x}\" cy=\"66\" r=\"6\" fill=\"#fff\" stroke=\"{REJECTED_COLOR}\" stroke-width=\"2\"/>\
              <text x=\"{}\" y=\"70\">rejected; dashed: its winner</text>\
-             <circle cx=\"{}\" cy=\"66\" r=\"6\" fill=\"{COMMITTED}\" stroke=\"{PATH}\" stroke-width=\"3\"/>\
+             <circle cx=\"{}\" cy=\"66\" r=\"6\" fill=\"{COMMITTED_COLOR}\" stroke=\"{CRITICAL_PATH_COLOR}\" stroke-width=\"3\"/>\
              <text x=\"{}\" y=\"70\">on the critical path</text>\n",
             x + 12,
             x + 180,
@@ -143,13 +146,15 @@ fn edge(text: &mut String, graph: &Graph, conflict: &Conflict, places: &BTreeMap
     let (Some(from), Some(to)) = (places.get(&conflict.earlier), places.get(&conflict.later)) else { return };
     let follows = |pair: &[usize]| pair == [conflict.earlier, conflict.later];
     let on_path = graph.critical_path.windows(2).any(follows);
-    let (start, end) = (from.x + RADIUS, to.x.saturating_sub(RADIUS));
+    let (start, end) = (from.x + NODE_RADIUS, to.x.saturating_sub(NODE_RADIUS));
     let middle = usize::midpoint(start, end);
     let d = format!("M{start} {}C{middle} {} {middle} {} {end} {}", from.y, from.y, to.y, to.y);
     if on_path {
         push(
             text,
-            format_args!("<path d=\"{d}\" stroke=\"{PATH}\" stroke-width=\"4\" opacity=\"0.35\" fill=\"none\"/>\n"),
+            format_args!(
+                "<path d=\"{d}\" stroke=\"{CRITICAL_PATH_COLOR}\" stroke-width=\"4\" opacity=\"0.35\" fill=\"none\"/>\n"
+            ),
         );
     }
     push(text, format_args!("<path d=\"{d}\" {}/>\n", style(conflict.kind)));
@@ -158,10 +163,10 @@ fn edge(text: &mut String, graph: &Graph, conflict: &Conflict, places: &BTreeMap
 fn transaction(text: &mut String, node: &GraphNode, place: &Coordinates, on_path: bool) {
     let Coordinates { x, y } = place;
     let (fill, stroke, ink) = match node.rejected {
-        Some(_) => ("#fff", REJECTED, REJECTED),
-        None => (COMMITTED, COMMITTED, "#fff"),
+        Some(_) => ("#fff", REJECTED_COLOR, REJECTED_COLOR),
+        None => (COMMITTED_COLOR, COMMITTED_COLOR, "#fff"),
     };
-    let stroke = if on_path && node.rejected.is_none() { PATH } else { stroke };
+    let stroke = if on_path && node.rejected.is_none() { CRITICAL_PATH_COLOR } else { stroke };
     let width = if on_path { 3 } else { 2 };
     let title = match (node.rejected, node.lost_to) {
         (Some(reason), Some(winner)) => format!("{}: {reason}, lost to {winner}", node.transaction),
@@ -173,7 +178,7 @@ fn transaction(text: &mut String, node: &GraphNode, place: &Coordinates, on_path
     push(
         text,
         format_args!(
-            "<g><title>{title}</title><circle cx=\"{x}\" cy=\"{y}\" r=\"{RADIUS}\" fill=\"{fill}\" stroke=\"{stroke}\" \
+            "<g><title>{title}</title><circle cx=\"{x}\" cy=\"{y}\" r=\"{NODE_RADIUS}\" fill=\"{fill}\" stroke=\"{stroke}\" \
              stroke-width=\"{width}\"/><text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" font-size=\"8.5\" fill=\"{ink}\">{label}\
              </text></g>\n",
             y + 3
@@ -183,8 +188,8 @@ fn transaction(text: &mut String, node: &GraphNode, place: &Coordinates, on_path
         push(
             text,
             format_args!(
-                "<text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" font-size=\"8\" fill=\"{PALE}\">{reason}</text>\n",
-                y + RADIUS + 9
+                "<text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" font-size=\"8\" fill=\"{MUTED_TEXT_COLOR}\">{reason}</text>\n",
+                y + NODE_RADIUS + 9
             ),
         );
     }

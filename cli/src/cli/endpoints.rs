@@ -26,10 +26,10 @@ const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a command waits for nodes that are starting or forming their cluster.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a command waits silently before it prints why it is waiting.
-pub(super) const QUIET_WAIT: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MESSAGE_DELAY: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The response timeout, which is longer than a node takes for any request.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// The HTTP/2 keep-alive interval and timeout. A node that is silent for twice this time during a request is considered
 /// dead.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -44,24 +44,24 @@ const SLOW_BYTES_PER_SECOND: u64 = 2_500_000;
 pub(super) const LOCAL_NODES: [&str; 4] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
 
 /// A gRPC client for a node's admin service.
-pub(crate) type AdminConnection = AdminClient<InterceptedService<Channel, Addressing>>;
+pub(crate) type AdminConnection = AdminClient<InterceptedService<Channel, LedgerInterceptor>>;
 
 /// A gRPC client for a node's public ledger service.
-pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, Addressing>>;
+pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, LedgerInterceptor>>;
 
 /// A connection to one of a node's services.
 pub(crate) trait ServiceConnection {
-    fn over(channel: Channel, addressing: Addressing) -> Self;
+    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self;
 }
 
 impl ServiceConnection for AdminConnection {
-    fn over(channel: Channel, addressing: Addressing) -> Self {
+    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self {
         AdminClient::with_interceptor(channel, addressing).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 
 impl ServiceConnection for LedgerConnection {
-    fn over(channel: Channel, addressing: Addressing) -> Self {
+    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self {
         LedgerClient::with_interceptor(channel, addressing)
     }
 }
@@ -69,16 +69,16 @@ impl ServiceConnection for LedgerConnection {
 /// Clients for two services that share one connection, so that both reach the same node even behind a TCP load
 /// balancer.
 impl<A: ServiceConnection, B: ServiceConnection> ServiceConnection for (A, B) {
-    fn over(channel: Channel, addressing: Addressing) -> Self {
+    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self {
         (A::over(channel.clone(), addressing), B::over(channel, addressing))
     }
 }
 
 /// A gRPC interceptor that adds the expected ledger's identity, if known, to every request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Addressing(Option<Addressee>);
+pub(crate) struct LedgerInterceptor(Option<Addressee>);
 
-impl Interceptor for Addressing {
+impl Interceptor for LedgerInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(addressee) = &self.0 {
             addressee.name_in(request.metadata_mut());
@@ -247,7 +247,7 @@ impl Endpoints {
             if started.elapsed() >= time_limit {
                 return Err(problem);
             }
-            if problem.kind == ProblemKind::Starting && started.elapsed() >= QUIET_WAIT && !has_reported {
+            if problem.kind == ProblemKind::Starting && started.elapsed() >= WAIT_MESSAGE_DELAY && !has_reported {
                 eprintln!("waiting: {problem}");
                 has_reported = true;
             }
@@ -257,14 +257,14 @@ impl Endpoints {
 
     /// Identifies the ledger behind each address. Returns the interceptor to use for that address, or the reason why
     /// the address is unusable.
-    async fn survey(&self) -> Result<Vec<Result<Addressing, Problem>>, Problem> {
+    async fn survey(&self) -> Result<Vec<Result<LedgerInterceptor, Problem>>, Problem> {
         if self.addresses.len() < 2 && self.ledger.is_none() {
-            return Ok(vec![Ok(Addressing(None))]);
+            return Ok(vec![Ok(LedgerInterceptor(None))]);
         }
         let client = self.client().and_then(|client| Ok(client.connect()?));
         let client = client.map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
         let found = self.surveyor.get_or_init(|| client).survey().await?;
-        Ok(found.into_iter().map(|ledger| ledger.map(Some).map(Addressing)).collect())
+        Ok(found.into_iter().map(|ledger| ledger.map(Some).map(LedgerInterceptor)).collect())
     }
 }
 
@@ -303,13 +303,13 @@ pub(crate) async fn ask_one<C: ServiceConnection, T, F>(
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    ask_addressed(access, address, Addressing(None), false, ask).await
+    ask_addressed(access, address, LedgerInterceptor(None), false, ask).await
 }
 
 async fn ask_addressed<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
-    addressing: Addressing,
+    addressing: LedgerInterceptor,
     is_slow: bool,
     ask: impl Fn(C) -> F,
 ) -> Result<T, Problem>
@@ -317,7 +317,7 @@ where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let client = connect(access, address, addressing, is_slow).await?;
-    match timeout(ANSWER_TIMEOUT, ask(client)).await {
+    match timeout(RESPONSE_TIMEOUT, ask(client)).await {
         // A status with a source comes from a connection failure, not from the node's response.
         Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
             let problem = Problem::from(&status);
@@ -331,7 +331,7 @@ where
 async fn connect<C: ServiceConnection>(
     access: &Access,
     address: &str,
-    addressing: Addressing,
+    addressing: LedgerInterceptor,
     is_slow: bool,
 ) -> Result<C, Problem> {
     let configure = if is_slow { with_window::<SLOW_WINDOW_BYTES> } else { with_window::<WINDOW_BYTES> };

@@ -12,8 +12,9 @@ use ledger::{Party, Signature};
 
 /// The message that a governor signs to prove possession of a key. Its first 16 bytes differ from those of every
 /// message that the ledger accepts.
-const MESSAGE: &[u8; 48] = b"seriatim possess: this governor holds the secret";
-const ADVICE: &str = "Use the whole output of `seriatim key --governor FILE`, not the name or the content of the file";
+const POSSESSION_MESSAGE: &[u8; 48] = b"seriatim possess: this governor holds the secret";
+const KEY_FORMAT_ADVICE: &str =
+    "Use the whole output of `seriatim key --governor FILE`, not the name or the content of the file";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GovernorKey {
@@ -27,7 +28,7 @@ pub(super) struct GovernorKeys(pub(super) Vec<GovernorKey>);
 
 impl GovernorKey {
     pub(super) fn of(key: &Key) -> Self {
-        Self { party: key.party(), proof: Some(key.signing_key().sign(MESSAGE)) }
+        Self { party: key.party(), proof: Some(key.signing_key().sign(POSSESSION_MESSAGE)) }
     }
 
     /// Returns the governor's public key, and prints a warning if it came without a proof of possession.
@@ -48,11 +49,11 @@ impl FromStr for GovernorKey {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (key, proof) = text.trim().split_once('.').map_or((text.trim(), None), |(key, proof)| (key, Some(proof)));
-        let party: Party = key.parse().map_err(|fault| format!("{fault}. {ADVICE}"))?;
+        let party: Party = key.parse().map_err(|fault| format!("{fault}. {KEY_FORMAT_ADVICE}"))?;
         let verify = |digits| {
             let signature = hex::decode(digits).ok().and_then(|bytes| bytes.try_into().ok()).map(Signature::from_bytes);
-            let valid = signature.filter(|signature| PublicKey::from(party).verifies(MESSAGE, signature));
-            valid.ok_or_else(|| format!("the signature after {key} is mistyped or incomplete. {ADVICE}"))
+            let valid = signature.filter(|signature| PublicKey::from(party).verifies(POSSESSION_MESSAGE, signature));
+            valid.ok_or_else(|| format!("the signature after {key} is mistyped or incomplete. {KEY_FORMAT_ADVICE}"))
         };
         Ok(Self { party, proof: proof.map(verify).transpose()? })
     }

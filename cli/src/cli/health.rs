@@ -13,7 +13,7 @@ use super::http::{ServerTrust, get};
 
 /// The response timeout. It is longer than a local process needs, and shorter than the timeout of container health
 /// checks.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -66,14 +66,14 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
 
     let identity = arguments.tls.trust_only()?;
     // the process is on this machine, so the host names in its certificate do not matter
-    let trust = identity.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let trust = identity.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let deadline = Instant::now() + arguments.within;
     loop {
         let address = match arguments.http {
             Some(address) => reachable(address).to_string(),
             None => default_address(trust).await.to_owned(),
         };
-        let asked = timeout(ANSWER_TIMEOUT, get(trust, &address, path)).await;
+        let asked = timeout(RESPONSE_TIMEOUT, get(trust, &address, path)).await;
         let answer = asked.with_context(|| format!("{address} did not respond")).flatten();
         let is_healthy = answer.as_ref().is_ok_and(|(status, _)| status.is_success());
         if !is_healthy && Instant::now() < deadline {
@@ -96,7 +96,7 @@ async fn default_address(trust: ServerTrust<'_>) -> &'static str {
         Some(String::from_utf8_lossy(&body).contains(&ledger::ClusterId::of_name("dev").to_string()))
     };
     for address in ["127.0.0.1:7481", "127.0.0.1:7482", "127.0.0.1:7483"] {
-        if timeout(ANSWER_TIMEOUT, is_development(address)).await == Ok(Some(true)) {
+        if timeout(RESPONSE_TIMEOUT, is_development(address)).await == Ok(Some(true)) {
             return address;
         }
     }

@@ -6,9 +6,9 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// Headings, each with the names of its commands, separated by spaces.
-type Groups = &'static [(&'static str, &'static str)];
+type CommandGroups = &'static [(&'static str, &'static str)];
 
-const PROGRAM: Groups = &[
+const ROOT_GROUPS: CommandGroups = &[
     ("SET UP A CLUSTER", "init doctor key cert"),
     ("TRY IT LOCALLY", "demo dev"),
     ("RUN A SERVER", "node validator prover desk"),
@@ -20,7 +20,7 @@ const PROGRAM: Groups = &[
     ("GET HELP", "explain completions"),
 ];
 
-const ADMIN: Groups = &[
+const ADMIN_GROUPS: CommandGroups = &[
     ("INSPECT", "status members log-level"),
     ("MEMBERSHIP", "init join add-learner promote remove replace-node transfer-leader undo-removal"),
     (
@@ -36,7 +36,7 @@ const ADMIN: Groups = &[
     ("GET HELP", ""),
 ];
 
-const WALLET: Groups = &[
+const WALLET_GROUPS: CommandGroups = &[
     ("KEYS AND NAMES", "keygen party name rotate policy request pass"),
     ("ASSETS AND PAYMENTS", "balance describe issue redeem transfer settle"),
     ("SWAP BY PROPOSAL", "propose proposals accept reject withdraw expire"),
@@ -47,12 +47,12 @@ const WALLET: Groups = &[
 
 /// Adds command group headings to the top-level help, and to the help of `admin` and `wallet`.
 pub(crate) fn with_headings(program: Command) -> Command {
-    let program = program.mut_subcommand("admin", |admin| grouped(admin, ADMIN));
-    grouped(program.mut_subcommand("wallet", |wallet| grouped(wallet, WALLET)), PROGRAM)
+    let program = program.mut_subcommand("admin", |admin| grouped(admin, ADMIN_GROUPS));
+    grouped(program.mut_subcommand("wallet", |wallet| grouped(wallet, WALLET_GROUPS)), ROOT_GROUPS)
 }
 
 /// Returns the visible subcommands that are not listed in any group.
-fn ungrouped(command: &Command, groups: Groups) -> Vec<&str> {
+fn ungrouped(command: &Command, groups: CommandGroups) -> Vec<&str> {
     let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.split(' ').any(|listed| listed == name));
     let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     visible.map(Command::get_name).filter(|name| !is_grouped(name)).collect()
@@ -62,7 +62,7 @@ fn ungrouped(command: &Command, groups: Groups) -> Vec<&str> {
 /// command, so that the help is always complete.
 ///
 /// Scripts read the list as the indented lines after `Commands:`, so headings and separating lines are indented too.
-fn grouped(command: Command, groups: Groups) -> Command {
+fn grouped(command: Command, groups: CommandGroups) -> Command {
     let header = *command.get_styles().get_header();
     let mut lists = Vec::new();
     for (index, (heading, names)) in groups.iter().enumerate() {
@@ -118,7 +118,9 @@ mod tests {
     fn every_command_is_under_exactly_one_heading() {
         let program = command_tree();
         let subcommand = |name: &str| program.find_subcommand(name).unwrap();
-        for (command, groups) in [(&program, PROGRAM), (subcommand("admin"), ADMIN), (subcommand("wallet"), WALLET)] {
+        for (command, groups) in
+            [(&program, ROOT_GROUPS), (subcommand("admin"), ADMIN_GROUPS), (subcommand("wallet"), WALLET_GROUPS)]
+        {
             let mut listed: Vec<&str> = groups.iter().flat_map(|(_, names)| names.split_whitespace()).collect();
             let mut visible: Vec<&str> =
                 command.get_subcommands().filter(|each| !each.is_hide_set()).map(Command::get_name).collect();

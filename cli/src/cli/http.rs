@@ -12,17 +12,17 @@ use tls::Role;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The maximum size of a response body. Typical responses are tens of KiB.
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// How the server of an HTTP request is authenticated.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ServerTrust<'a> {
     /// Plain HTTP, with no authentication of the server.
-    Anybody,
+    Plaintext,
     /// Any server with a certificate from the cluster's CA, regardless of host name.
-    OfCluster(&'a TlsIdentity),
+    AnyClusterServer(&'a TlsIdentity),
     /// A server with a certificate from the cluster's CA that matches the requested host name.
-    ByName(&'a TlsIdentity),
+    MatchingHostName(&'a TlsIdentity),
     /// Any server with a prover's certificate from the cluster's CA, regardless of host name.
     Prover(&'a TlsIdentity),
 }
@@ -47,7 +47,7 @@ pub(super) async fn send(
 
 /// Reads a short response into memory.
 pub(super) async fn read_body(body: Incoming) -> anyhow::Result<Bytes> {
-    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     Ok(body.map_err(|fault| anyhow::anyhow!("the response was truncated: {fault}"))?.to_bytes())
 }
 
@@ -60,13 +60,13 @@ pub(super) async fn open(
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
     let (identity, by_name) = match trust {
-        ServerTrust::Anybody => {
+        ServerTrust::Plaintext => {
             let connected = tls::connect_plain(host, port).await;
             return ask(connected.with_context(|| format!("no HTTP server responds at {address}"))?, address, request)
                 .await;
         }
-        ServerTrust::OfCluster(identity) | ServerTrust::Prover(identity) => (identity, false),
-        ServerTrust::ByName(identity) => (identity, true),
+        ServerTrust::AnyClusterServer(identity) | ServerTrust::Prover(identity) => (identity, false),
+        ServerTrust::MatchingHostName(identity) => (identity, true),
     };
     let connected = identity.connect_http(host, port, by_name).await;
     let stream = connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?;

@@ -37,7 +37,7 @@ use serde_json::json;
 use super::endpoints::Endpoints;
 use deployment::{Platform, SNAPSHOT_RETENTION};
 use options::DeploymentOptions;
-use storage::Storage;
+use storage::DeploymentStorage;
 
 pub(super) use copy::{CopySecretsArguments, copy_secrets};
 pub(super) use deployment::{Deployment, DeploymentDirectory};
@@ -115,7 +115,7 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// The result of a run without `--finish`.
-struct Written {
+struct InitSummary {
     directory: DeploymentDirectory,
     is_new: bool,
     /// The names of the certificates that were issued.
@@ -123,12 +123,12 @@ struct Written {
     warnings: Vec<String>,
 }
 
-fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<Written> {
+fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<InitSummary> {
     let earlier = edits::read(path)?;
     anyhow::ensure!(
         earlier.is_some()
             || !path.join(deployment::OFFLINE_BACKUP_KEY).exists()
-            || (path.join(deployment::BACKUP_KEY).exists() && !path.join(rebuild::MARKER).exists()),
+            || (path.join(deployment::BACKUP_KEY).exists() && !path.join(rebuild::REBUILD_MARKER_FILE).exists()),
         "{} has the offline files of an existing ledger. To recover that ledger's directory, pass --rebuild. For a new \
          ledger, specify a new or empty directory",
         path.display()
@@ -143,14 +143,14 @@ fn write_over(
     found: Option<(Deployment, Deployment)>,
     options: &DeploymentOptions,
     now: SystemTime,
-) -> anyhow::Result<Written> {
+) -> anyhow::Result<InitSummary> {
     let (is_new, (earlier, edited)) = (found.is_none(), found.unzip());
     let deployment = options.apply(edited, now)?;
     let known = earlier.as_ref().map(Deployment::governor_keys).transpose()?.unwrap_or_default();
     for key in deployment.governor_keys()?.iter().filter(|key| known.iter().all(|it| it.party != key.party)) {
         key.party_with_warning();
     }
-    let storage = Storage::read(path, options.backup_env.as_deref(), &deployment)?;
+    let storage = DeploymentStorage::read(path, options.backup_env.as_deref(), &deployment)?;
     let mut directory = DeploymentDirectory::create(path, deployment, is_new)?;
 
     secrets::ensure_keys(&directory, earlier.as_ref())?;
@@ -160,7 +160,7 @@ fn write_over(
     // Save `deployment.toml` after the secrets, so that its presence shows that all secrets were created.
     directory.save()?;
     // The rebuild marker is usually absent and is ignored from now on, so a failure to remove it is harmless.
-    drop(std::fs::remove_file(path.join(rebuild::MARKER)));
+    drop(std::fs::remove_file(path.join(rebuild::REBUILD_MARKER_FILE)));
     offline::record_backup_key(&directory)?;
     settings_file::write_operator_env(&directory)?;
     match directory.deployment.platform {
@@ -181,10 +181,10 @@ fn write_over(
     let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
     warnings.extend(storage.warnings(&directory.deployment));
     warnings.extend(offline::update(&directory, earlier.is_none())?);
-    Ok(Written { directory, is_new, issued, warnings })
+    Ok(InitSummary { directory, is_new, issued, warnings })
 }
 
-impl Written {
+impl InitSummary {
     /// The commands that start the cluster, or apply the changed files to it.
     fn next_commands(&self) -> Vec<String> {
         let directory = &self.directory;
@@ -203,7 +203,7 @@ impl Written {
     fn retention(&self) -> Vec<(&'static str, &str, String)> {
         let (directory, deployment) = (&self.directory, &self.directory.deployment);
         let history = match deployment.keep_history.as_str() {
-            deployment::EVERYTHING => "forever".to_owned(),
+            deployment::RETAIN_EVERYTHING => "forever".to_owned(),
             period if deployment.has_archive() => format!("{period}, or longer until it is archived"),
             period => period.to_owned(),
         };
@@ -214,7 +214,7 @@ impl Written {
             format!("{} ({} in {file})", period.as_deref().unwrap_or("forever"), SNAPSHOT_RETENTION.0)
         };
         let snapshots = match deployment.platform {
-            Platform::Compose => set_in(compose::FILE),
+            Platform::Compose => set_in(compose::ENV_FILE),
             Platform::Helm => format!("{}, unless overrides.yaml sets backups.keep", SNAPSHOT_RETENTION.1),
             Platform::Package => set_in(&format!("hosts/{}/backups.env", deployment.hosts[0])),
         };

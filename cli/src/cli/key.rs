@@ -12,7 +12,7 @@ use ledger::policy::PublicKey;
 use serde_json::{Value, json};
 use service::KeyFile;
 
-const NO_P256_FOUNDER: &str = "a founding key must be an Ed25519 key: create the party with `seriatim wallet keygen`, and \
+const P256_FOUNDING_KEY_ERROR: &str = "a founding key must be an Ed25519 key: create the party with `seriatim wallet keygen`, and \
     move it to the P-256 key with `seriatim wallet rotate --new-key URI`";
 
 /// Create a key in a file or an HSM, and print its public key.
@@ -135,7 +135,7 @@ fn token_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<Publ
     }
     let generate = |algorithm| pkcs11::TokenKey::open_or_generate(uri, algorithm);
     let key = match arguments.algorithm {
-        Some(Algorithm::P256) if arguments.party_file.is_some() => bail!(NO_P256_FOUNDER),
+        Some(Algorithm::P256) if arguments.party_file.is_some() => bail!(P256_FOUNDING_KEY_ERROR),
         Some(Algorithm::P256) => generate(pkcs11::Algorithm::P256),
         Some(Algorithm::Ed25519) => generate(pkcs11::Algorithm::Ed25519),
         None => match pkcs11::TokenKey::open(uri) {
@@ -170,7 +170,7 @@ fn file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result<Publ
 
 async fn found_party(source: &KeySource, target: &Path) -> anyhow::Result<Party> {
     let key = source.open()?;
-    let party = founded_by(key.public_key()).context(NO_P256_FOUNDER)?;
+    let party = founded_by(key.public_key()).context(P256_FOUNDING_KEY_ERROR)?;
     // Test that the key can sign. The ledger never checks possession of a founding key, so funds sent to an unusable
     // key would be lost.
     key.sign_message(pkcs11::TEST_MESSAGE).await?;

@@ -10,14 +10,14 @@ use proto::Problem;
 
 /// Formats parties and amounts. Falls back to public keys and minor units where no name or asset description is known.
 #[derive(Debug, Default)]
-pub(crate) struct Naming {
+pub(crate) struct NameFormatter {
     book: AddressBook,
     descriptions: BTreeMap<AssetType, AssetDescription>,
     /// Whether a party without a name is written as its address, instead of its key.
     has_addresses: bool,
 }
 
-impl Naming {
+impl NameFormatter {
     /// Creates a formatter that shows each party by its address book name, or else by its address.
     pub(super) fn with_book(book: &AddressBook) -> Self {
         Self { book: book.clone(), has_addresses: true, ..Self::default() }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::node::config::{NodeConfig, NodeSettings};
-use ::node::gateway::Delays;
+use ::node::gateway::SubmissionDelays;
 use ::node::roles::RunningNode;
 use clap::Args;
 use service::telemetry::print_exit_message;
@@ -63,7 +63,11 @@ impl NodeArgs {
     ///
     /// # Errors
     /// If the node does not start.
-    pub async fn serve(self, config: NodeConfig, delays: Option<Arc<dyn Delays>>) -> anyhow::Result<ExitCode> {
+    pub async fn serve(
+        self,
+        config: NodeConfig,
+        delays: Option<Arc<dyn SubmissionDelays>>,
+    ) -> anyhow::Result<ExitCode> {
         role::observe("node", config.log_format);
         let mut stopping = std::pin::pin!(super::signals::asked_to_stop(self.role.attached));
         let starting = RunningNode::start_with_delays(config, delays);

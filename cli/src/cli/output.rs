@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ::bench::report::ProofMetrics;
 use ::bench::report::{Latency, Report, Resources};
-use ::bench::sustained::Sustained;
+use ::bench::sustained::SustainedThroughput;
 use anyhow::Context as _;
 use client::party_file::{is_party_file, is_policy_key};
 use indicatif::BinaryBytes;
@@ -100,7 +100,7 @@ fn print(report: &Report) {
         );
         line("settlement latency", latency(&report.settlement_latency_ms));
     }
-    if let Some(Sustained {
+    if let Some(SustainedThroughput {
         first_settlements_per_second: first,
         last_settlements_per_second: last,
         corrected_share,

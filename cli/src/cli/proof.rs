@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use checker::attestation::ProofStatistics;
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
 use clap::{Args, Subcommand};
 use client::{Client, Numbered};
@@ -20,7 +20,7 @@ use ledger::entry::ConfigurationChange;
 use ledger::setting::Setting;
 use prover::graph::Graph;
 use prover::scope::ProofScope;
-use prover::{ENCODER_VERSION, ProofReport, Prover, ProverSettings, TimedAnswer, export};
+use prover::{ENCODER_VERSION, ProofReport, Prover, ProverSettings, TimedQuery, export};
 use serde_json::{Value, json};
 
 use super::endpoints::Endpoints;
@@ -28,7 +28,7 @@ use super::evidence::start_replay;
 use super::{drawing, output, progress};
 
 /// The maximum number of transactions that are printed for the critical path, and for the list of rejections.
-const PATH_SHOWN: usize = 12;
+const PRINTED_TRANSACTIONS_MAX: usize = 12;
 
 /// Show how batches are proved.
 #[derive(Debug, Subcommand)]
@@ -91,7 +91,7 @@ struct ProvedBatch {
     verdict: Verdict,
     statistics: ProofStatistics,
     patterns: usize,
-    answers: Vec<TimedAnswer>,
+    answers: Vec<TimedQuery>,
     scope: ProofScope,
     lemmas: usize,
     chunks: Vec<Chunk>,
@@ -198,7 +198,7 @@ fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
 }
 
 fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -> anyhow::Result<ProvedBatch> {
-    let testimony = Testimony::of_record(&record)?;
+    let testimony = BatchClaims::of_record(&record)?;
     let whole = collect::chunks_of(&testimony, &replay, usize::MAX);
     let [whole] = whole.as_slice() else { bail!("the batch's transactions are not contiguous") };
     let graph = Graph::of(whole).map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
@@ -289,7 +289,7 @@ fn view(shown: &ProvedBatch) -> Value {
     })
 }
 
-fn answer(answer: &TimedAnswer) -> Value {
+fn answer(answer: &TimedQuery) -> Value {
     json!({
         "pattern": answer.pattern.to_string(),
         "transactions": answer.transactions,
@@ -299,13 +299,13 @@ fn answer(answer: &TimedAnswer) -> Value {
     })
 }
 
-fn micros(answer: &TimedAnswer) -> u64 {
+fn micros(answer: &TimedQuery) -> u64 {
     u64::try_from(answer.took.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Formats the median and the maximum duration of the Z3 queries.
-fn answer_times(answers: &[TimedAnswer]) -> Option<String> {
-    let mut sorted: Vec<&TimedAnswer> = answers.iter().collect();
+fn answer_times(answers: &[TimedQuery]) -> Option<String> {
+    let mut sorted: Vec<&TimedQuery> = answers.iter().collect();
     sorted.sort_by_key(|answer| answer.took);
     let (middle, slowest) = (sorted.get(sorted.len() / 2)?, sorted.last()?);
     Some(format!(
@@ -337,9 +337,9 @@ fn print(shown: &ProvedBatch) {
         ),
     );
     line("parallel", format!("{} levels, the largest has {} transactions", graph.levels, graph.width));
-    let path = graph.critical_path.iter().filter_map(|place| graph.nodes.get(*place)).take(PATH_SHOWN);
+    let path = graph.critical_path.iter().filter_map(|place| graph.nodes.get(*place)).take(PRINTED_TRANSACTIONS_MAX);
     let path: Vec<String> = path.map(|node| node.sequence.to_string()).collect();
-    let more = if graph.critical_path.len() > PATH_SHOWN { " ▸ …" } else { "" };
+    let more = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };
     line("critical path", format!("{} long: {}{more}", graph.critical_path.len(), path.join(" ▸ ")));
     let sizes: Vec<String> = component_sizes(graph).iter().map(|(size, count)| format!("{count} of {size}")).collect();
     line("components", format!("{} (transactions: {})", graph.components, sizes.join(", ")));
@@ -360,7 +360,7 @@ fn print(shown: &ProvedBatch) {
     if let Some(times) = answer_times(answers) {
         line("answers", times);
     }
-    for node in rejected.iter().take(PATH_SHOWN) {
+    for node in rejected.iter().take(PRINTED_TRANSACTIONS_MAX) {
         let winner = node.lost_to.map_or_else(String::new, |winner| format!(", lost to {winner}"));
         line(
             "rejected",

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::backups::{RecoveryArguments, failed, time_of};
 use super::progress;
 
-const NOT_HELD: &str = "if a party has changed its keys since the backup, its old key is valid again. In that case, do not \
+const NO_HOLD_WARNING: &str = "if a party has changed its keys since the backup, its old key is valid again. In that case, do not \
     start this node: empty its data directory, and restore again with --hold";
 
 /// Restore a ledger from a backup onto the first node of a new cluster
@@ -68,8 +68,9 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
     let (backup, restored, successor) = restoring.await?.map_err(|fault| failed(fault, as_json))?;
     pin.release().await;
     let head = &restored.contents.head;
-    let warnings =
-        Vec::from_iter(restored.lost.warning().into_iter().chain((!restored.is_held).then(|| NOT_HELD.to_owned())));
+    let warnings = Vec::from_iter(
+        restored.lost.warning().into_iter().chain((!restored.is_held).then(|| NO_HOLD_WARNING.to_owned())),
+    );
     if as_json {
         let view = json!({
             "node": successor.node,

@@ -9,9 +9,9 @@ use clap::Command;
 /// The words that name a command, such as `["admin", "status"]`.
 type CommandPath = &'static [&'static str];
 
-const STATUS: CommandPath = &["admin", "status"];
+const STATUS_TARGET: CommandPath = &["admin", "status"];
 /// The subcommands of `seriatim backup`, each with its target.
-const BACKUP: [(&str, CommandPath); 5] = [
+const BACKUP_SHORTCUTS: [(&str, CommandPath); 5] = [
     ("create", &["admin", "backup"]),
     ("run", &["backups", "run"]),
     ("list", &["backups", "list"]),
@@ -25,10 +25,10 @@ pub(super) fn added_to(program: Command) -> Command {
         .about("Create, list, verify and restore backups")
         .subcommand_required(true)
         .arg_required_else_help(true);
-    for (order, (name, target)) in BACKUP.into_iter().enumerate() {
+    for (order, (name, target)) in BACKUP_SHORTCUTS.into_iter().enumerate() {
         backup = backup.subcommand(copy_of(&program, target).name(name).display_order(order));
     }
-    let status = copy_of(&program, STATUS);
+    let status = copy_of(&program, STATUS_TARGET);
     program.subcommand(status).subcommand(backup)
 }
 
@@ -49,9 +49,9 @@ pub(crate) fn expanded(arguments: &[OsString]) -> Vec<OsString> {
     // --json is the only option that can precede a command's name
     let mut words = arguments.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
     let shortcut = match (words.next(), words.next()) {
-        (Some((first, word)), _) if word == "status" => Some((first, first, STATUS)),
+        (Some((first, word)), _) if word == "status" => Some((first, first, STATUS_TARGET)),
         (Some((first, word)), Some((last, action))) if word == "backup" => {
-            BACKUP.into_iter().find(|(name, _)| action == name).map(|(_, target)| (first, last, target))
+            BACKUP_SHORTCUTS.into_iter().find(|(name, _)| action == name).map(|(_, target)| (first, last, target))
         }
         _ => None,
     };

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The exit code after SIGINT, as in shells.
-pub(crate) const INTERRUPTED: u8 = 130;
+pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 
 /// Installs handlers that exit on SIGINT and SIGTERM if this process has PID 1, as in a container. Linux ignores
 /// unhandled signals for PID 1.
@@ -13,7 +13,7 @@ pub fn end_by_signals() {
     if std::process::id() != 1 {
         return;
     }
-    for (kind, code) in [(SignalKind::interrupt(), i32::from(INTERRUPTED)), (SignalKind::terminate(), 143)] {
+    for (kind, code) in [(SignalKind::interrupt(), i32::from(EXIT_INTERRUPTED)), (SignalKind::terminate(), 143)] {
         drop(tokio::spawn(async move {
             if let Ok(mut signals) = signal(kind) {
                 signals.recv().await;
@@ -34,7 +34,7 @@ pub async fn until_stopped(command: impl Future<Output = anyhow::Result<ExitCode
 
 pub(crate) fn interrupted() -> ExitCode {
     eprintln!("Interrupted");
-    ExitCode::from(INTERRUPTED)
+    ExitCode::from(EXIT_INTERRUPTED)
 }
 
 /// Waits for SIGTERM or SIGINT. With `attached`, the end of standard input counts as well. The handlers are installed

@@ -25,7 +25,7 @@ use super::endpoints::Endpoints;
 use super::http::{ServerTrust, get};
 
 /// Timeout for the metrics of one process.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of bytes to include from the end of each log.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The length of a private key in a key file, in hexadecimal digits.
@@ -36,10 +36,10 @@ const STANDARD_OUTPUT: &str = "-";
 
 const REDACTED: &str = "[struck out]";
 /// Settings and variables whose names have one of these suffixes are redacted.
-const SECRET_ENDINGS: [&str; 8] =
+const SECRET_NAME_SUFFIXES: [&str; 8] =
     ["key", "seed", "secret", "password", "passphrase", "token", "headers", "authorization"];
 /// The prefixes of the environment variables that are included in the bundle.
-const PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "RUST_"];
+const ENVIRONMENT_PREFIXES: [&str; 3] = ["SERIATIM_", "OTEL_", "RUST_"];
 
 /// Collect status, metrics, settings and logs in one archive for troubleshooting.
 #[derive(Debug, Args)]
@@ -132,9 +132,9 @@ async fn gather(
 
     let mut parts = SupportFiles::default();
     let nodes = status.as_ref().map(http_addresses).unwrap_or_default();
-    let by_name = identity.map_or(ServerTrust::Anybody, ServerTrust::ByName);
+    let by_name = identity.map_or(ServerTrust::Plaintext, ServerTrust::MatchingHostName);
     // validators and provers may run at any address, so only the role in their certificate is checked
-    let by_role = identity.map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let by_role = identity.map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let asked = nodes.iter().map(|address| (address, by_name)).chain(arguments.http.iter().map(|it| (it, by_role)));
     let fetched = asked.map(|(address, trust)| async move { (address, metrics(trust, address).await) });
     for (address, text) in join_all(fetched).await {
@@ -187,14 +187,14 @@ fn http_addresses(status: &Value) -> Vec<String> {
 }
 
 async fn metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<String> {
-    let asked = timeout_excluding_lookup(address, ANSWER_TIMEOUT, get(trust, address, "/metrics"));
+    let asked = timeout_excluding_lookup(address, RESPONSE_TIMEOUT, get(trust, address, "/metrics"));
     let (status, body) = asked.await.with_context(|| format!("{address} did not respond"))??;
     anyhow::ensure!(status.is_success(), "{address} returned {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
 fn environment() -> String {
-    let ours = |name: &str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let ours = |name: &str| ENVIRONMENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().replace('\n', " ")));
     let mut lines: Vec<String> =
@@ -322,7 +322,7 @@ fn redact_settings(settings: &str) -> String {
 
 fn is_secret_name(name: &str) -> bool {
     let name = name.trim_matches('"').to_ascii_lowercase();
-    SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending))
+    SECRET_NAME_SUFFIXES.iter().any(|ending| name.ends_with(ending))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::endpoints::{Endpoints, NamedEndpoints};
 
 /// The default name of a trust file.
 pub(super) const TRUST_FILE: &str = "trust.toml";
-const NOTICE_AFTER: Duration = Duration::from_secs(2);
+const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -99,7 +99,7 @@ pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<(
 /// Awaits `work`, and prints a notice that the command is waiting for the nodes if that takes long.
 pub(super) async fn awaiting_nodes<T>(work: impl Future<Output = T>) -> T {
     let mut work = Box::pin(work);
-    if let Ok(done) = tokio::time::timeout(NOTICE_AFTER, &mut work).await {
+    if let Ok(done) = tokio::time::timeout(WAITING_NOTICE_DELAY, &mut work).await {
         return done;
     }
     eprintln!("Waiting for the nodes, and for a head that enough of them have signed");

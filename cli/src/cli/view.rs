@@ -13,7 +13,7 @@ use ledger::Head;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 
 /// Time between two frames.
-const FRAME: Duration = Duration::from_secs(1);
+const FRAME_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Draws until the future is dropped. Draws nothing if standard error is not a terminal.
 pub async fn draw(nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
@@ -26,7 +26,7 @@ pub(super) async fn draw_above(footer: String, nodes: Access, meter: Arc<Meter>,
         return;
     }
     let started = Instant::now();
-    let mut ticks = interval(FRAME);
+    let mut ticks = interval(FRAME_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut before = (Instant::now(), 0_u64, 0_u64);
     let mut drawn = 0;

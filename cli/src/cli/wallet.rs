@@ -34,7 +34,7 @@ use super::explain;
 use arguments::{PartyFormat, WalletCommand};
 use interruption::WriteProgress;
 use keyring::{KeyFiles, Keyring};
-use policy::{PolicyCommand, UnknownChange};
+use policy::{PolicyCommand, UnknownChangeOutcome};
 use request::{RecordingSigner, RequestCommand, SigningRequest};
 use session::WalletSession;
 use swap::SwapCommand;
@@ -63,7 +63,7 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
             detail["message"] = explain::with_causes(fault).into();
             detail
         });
-        let outcome = if fault.is::<UnknownChange>() { "unknown" } else { "failed" };
+        let outcome = if fault.is::<UnknownChangeOutcome>() { "unknown" } else { "failed" };
         println!("{}", json!({ "outcome": outcome, "detail": detail }));
     }
     ended
@@ -167,7 +167,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         WalletCommand::Settle(arguments) => {
             let (client, keys) = open(None, Consistency::Linearizable).await?;
             let wallet =
-                settle::SettlingWallet { client, keys, key_file: key.clone(), address_book: book_file.clone(), json };
+                settle::SettleContext { client, keys, key_file: key.clone(), address_book: book_file.clone(), json };
             Box::pin(settle::run(wallet, arguments)).await
         }
         WalletCommand::Rotate(arguments) => Box::pin(session(None).await?.rotate(arguments)).await,
@@ -264,7 +264,7 @@ fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
 
 /// Warns if the address book maps the key file's name to a different party.
 fn warn_of_namesake(file: &Path, party: Party, book: &AddressBook) {
-    let name = file.file_stem().and_then(|stem| desk_engine::KeyFolder::name_of(&stem.to_string_lossy()).ok());
+    let name = file.file_stem().and_then(|stem| desk_engine::KeyDirectory::name_of(&stem.to_string_lossy()).ok());
     if let Some((name, other)) = name.and_then(|name| book.entry(&name)).filter(|(_, other)| *other != party) {
         let (file, other) = (file.display(), other.address());
         eprintln!("warning: the address book maps {name} to {other}, but the key in {file} belongs to another party");

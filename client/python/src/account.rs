@@ -22,16 +22,16 @@ type AmountArgument = (String, Option<u8>, String);
 type TradeArgument = (AmountArgument, AmountArgument, Option<u64>, Option<String>);
 
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct Account(ProcessBound<Arc<Handle>>);
+pub(crate) struct Account(ProcessBound<Arc<AccountHandle>>);
 
-struct Handle {
+struct AccountHandle {
     connection: Arc<Connection>,
     account: settle::Account,
     /// The account's timeout, if it overrides the connection's timeout.
     timeout: Option<Duration>,
 }
 
-impl Handle {
+impl AccountHandle {
     async fn amount(&self, (id, decimals, minor_units): AmountArgument) -> Fallible<settle::Amount> {
         let matches = |asset: &settle::Asset| decimals.is_none() || asset.decimals() == decimals;
         let asset = match self.connection.cached_asset(&id).filter(matches) {
@@ -93,14 +93,14 @@ fn balance_fields(balance: &settle::Balance) -> (AmountFields, AmountFields, Str
 
 impl Account {
     pub(crate) fn new(connection: Arc<Connection>, account: settle::Account) -> Self {
-        Self(ProcessBound::new(Arc::new(Handle { connection, account, timeout: None })))
+        Self(ProcessBound::new(Arc::new(AccountHandle { connection, account, timeout: None })))
     }
 
     pub(crate) fn inner(&self) -> Fallible<&settle::Account> {
         Ok(&self.0.get()?.account)
     }
 
-    fn handle(&self) -> Fallible<Arc<Handle>> {
+    fn handle(&self) -> Fallible<Arc<AccountHandle>> {
         self.0.get().cloned()
     }
 }
@@ -120,7 +120,7 @@ impl Account {
         if let Some(millis) = not_after_ms {
             account = account.not_after(UNIX_EPOCH + Duration::from_millis(millis));
         }
-        Ok(Self(self.0.sibling(Arc::new(Handle {
+        Ok(Self(self.0.sibling(Arc::new(AccountHandle {
             connection: Arc::clone(&handle.connection),
             account,
             timeout,

@@ -54,7 +54,7 @@ impl Call {
 #[pymethods]
 impl Call {
     fn start(&self, py: Python<'_>) -> PyResult<Running> {
-        let (future, slot) = (self.take()?, Arc::new(Slot::default()));
+        let (future, slot) = (self.take()?, Arc::new(CompletionSlot::default()));
         let running = Running(ProcessBound::new(Arc::clone(&slot)));
         runtime::current(py)?.spawn(future.map(move |completion| {
             *lock(&slot.completion) = Some(completion);
@@ -71,14 +71,14 @@ impl Call {
 }
 
 #[derive(Default)]
-struct Slot {
+struct CompletionSlot {
     completion: Mutex<Option<Completion>>,
     filled: Condvar,
 }
 
 /// A started call for which a thread waits.
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct Running(ProcessBound<Arc<Slot>>);
+pub(crate) struct Running(ProcessBound<Arc<CompletionSlot>>);
 
 #[pymethods]
 impl Running {

@@ -15,9 +15,9 @@ use crate::failure::Fallible;
 use crate::runtime::ProcessBound;
 
 #[pyclass(frozen, module = "seriatim._native")]
-pub(crate) struct LocalLedger(ProcessBound<Local>);
+pub(crate) struct LocalLedger(ProcessBound<LocalState>);
 
-struct Local {
+struct LocalState {
     name: String,
     ledger: testkit::LocalLedger,
     node: Arc<LocalNode>,
@@ -36,7 +36,7 @@ impl LocalLedger {
         // applications compute `not_after` from the system's clock
         let behind = SystemClock.unix_millis().saturating_sub(ledger.clock().unix_millis());
         ledger.clock().advance(Duration::from_millis(behind));
-        Self(ProcessBound::new(Local { name, node: ledger.node(), ledger }))
+        Self(ProcessBound::new(LocalState { name, node: ledger.node(), ledger }))
     }
 
     fn connect(&self, timeout_ms: u64) -> Fallible<Call> {

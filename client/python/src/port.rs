@@ -19,7 +19,7 @@ use crate::lock;
 use crate::runtime::{self, ProcessBound};
 
 /// A call's token, whether it succeeded, and its result or exception.
-type Finished = (u64, bool, Py<PyAny>);
+type FinishedCall = (u64, bool, Py<PyAny>);
 
 #[pyclass(frozen, module = "seriatim._native")]
 pub(crate) struct Port(ProcessBound<Arc<Queue>>);
@@ -75,7 +75,7 @@ impl Port {
         Ok(())
     }
 
-    fn drain(&self, py: Python<'_>) -> PyResult<Vec<Finished>> {
+    fn drain(&self, py: Python<'_>) -> PyResult<Vec<FinishedCall>> {
         let queue = self.0.get()?;
         // Reading after the queue is emptied could discard the wake-up of a later completion.
         drop((&queue.reader).read(&mut [0; 64]));

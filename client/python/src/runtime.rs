@@ -22,7 +22,7 @@ const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The process's runtime. This mutex is locked only while the GIL is held.
-static CURRENT: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
+static CURRENT_RUNTIME: Mutex<Option<ProcessRuntime>> = Mutex::new(None);
 
 struct ProcessRuntime {
     process: u32,
@@ -35,7 +35,7 @@ struct ProcessRuntime {
 }
 
 pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
-    let (mut current, process) = (lock(&CURRENT), process::id());
+    let (mut current, process) = (lock(&CURRENT_RUNTIME), process::id());
     if let Some(own) = current.as_ref().filter(|current| current.process == process) {
         return Ok(own.runtime);
     }
@@ -49,7 +49,7 @@ pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
 /// Pauses the workers between tasks, so that the child inherits no process-wide lock in a locked state.
 #[pyfunction]
 pub(crate) fn before_fork() {
-    let mut current = lock(&CURRENT);
+    let mut current = lock(&CURRENT_RUNTIME);
     let Some(own) = current.as_mut().filter(|current| current.process == process::id()) else { return };
     own.forks += 1;
     while own.paused.len() < own.runtime.metrics().num_workers() {
@@ -65,7 +65,7 @@ pub(crate) fn before_fork() {
 
 #[pyfunction]
 pub(crate) fn after_fork_in_parent() {
-    let mut current = lock(&CURRENT);
+    let mut current = lock(&CURRENT_RUNTIME);
     let Some(own) = current.as_mut().filter(|current| current.process == process::id()) else { return };
     own.forks = own.forks.saturating_sub(1);
     if own.forks == 0 {

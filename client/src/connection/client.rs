@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use crate::connection::api::LedgerApi;
 use crate::connection::endpoint_table::{EndpointTable, SILENCE_TIMEOUT};
 use crate::connection::grpc::{GrpcNode, KEEP_ALIVE_INTERVAL};
-use crate::connection::retry::{Budget, RetryPolicy, bounded};
+use crate::connection::retry::{RetryBudget, RetryPolicy, bounded};
 use crate::connection::route::ConfigurationFault;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::builder::TransactionBuilder;
@@ -53,18 +53,18 @@ use observed::ObservedHeads;
 use policies::PolicyCache;
 pub use probes::NodeProbe;
 pub use proofs::Numbered;
-use read_credentials::Passes;
+use read_credentials::ReadCredentials;
 pub use reads::{ConsistencyProof, Watch};
 pub(crate) use repeats::OperationKeys;
 pub(crate) use submit::{definite, millis, only};
 
 /// The default deadline of a call.
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 /// The default validity period of a transaction. It is longer than a call takes, and short enough that an unknown
 /// outcome is resolved while the caller is still waiting.
-const VALIDITY: Duration = Duration::from_secs(120);
+const DEFAULT_VALIDITY: Duration = Duration::from_secs(120);
 /// Every attempt gets at least this much time, unless the deadline comes first.
-const ATTEMPT_MIN: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The bounds of [`ClientBuilder::patience`].
 const SILENCE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 const SILENCE_TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
@@ -96,12 +96,12 @@ struct ClientInner {
     prefers_leader: bool,
     search: Mutex<BackgroundSearch>,
     policy: RetryPolicy,
-    budget: Budget,
+    budget: RetryBudget,
     deadline: Duration,
     validity: Duration,
     signer_timeout: Option<Duration>,
     cluster: Arc<ClusterCache>,
-    passes: Arc<Passes>,
+    passes: Arc<ReadCredentials>,
     policies: Arc<PolicyCache>,
     /// Present if the client signs the heads that it observes.
     heads: Option<Arc<ObservedHeads>>,
@@ -331,7 +331,7 @@ impl ClientBuilder {
             given,
             endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected, self.silence_timeout)),
             current: AtomicUsize::new(start),
-            budget: Budget::new(&self.policy),
+            budget: RetryBudget::new(&self.policy),
             prefers_leader: self.prefers_leader,
             search: Mutex::default(),
             policy: self.policy,
@@ -364,8 +364,8 @@ impl Client {
             nodes: Vec::new(),
             tls: None,
             policy: RetryPolicy::default(),
-            deadline: DEADLINE,
-            validity: VALIDITY,
+            deadline: DEFAULT_DEADLINE,
+            validity: DEFAULT_VALIDITY,
             signer_timeout: None,
             contact: Duration::MAX,
             ping_interval: KEEP_ALIVE_INTERVAL,
@@ -410,7 +410,7 @@ impl Client {
             prefers_leader: false,
             search: Mutex::default(),
             policy: all.policy,
-            budget: Budget::new(&all.policy),
+            budget: RetryBudget::new(&all.policy),
             deadline: bounded(deadline),
             validity: all.validity,
             signer_timeout: all.signer_timeout,
@@ -596,13 +596,13 @@ impl Client {
     /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be tried.
     pub(crate) fn attempt_time(&self, deadline: Instant) -> Duration {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        (remaining / 2).max(ATTEMPT_MIN).min(remaining).min(self.shared.policy.attempt_max)
+        (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.shared.policy.attempt_max)
     }
 
     /// How long a node may stay silent while a response is outstanding. The limit leaves time to try other nodes before
     /// the deadline.
     pub(crate) fn silence_max(&self) -> Duration {
-        (self.shared.deadline / 4).max(ATTEMPT_MIN).min(self.shared.policy.attempt_max)
+        (self.shared.deadline / 4).max(ATTEMPT_TIMEOUT_MIN).min(self.shared.policy.attempt_max)
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) use failure_detector::{AttemptFailure, SILENCE_TIMEOUT};
 pub(crate) use survey::mismatch_among;
 
 /// The time after which a probe is abandoned, so that a new probe can start.
-const INQUIRY_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time after which a node that does not check each call's incarnation is probed again, because another node
 /// may have taken over its address.
 const UNCHECKED_IDLE_MAX: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ const UNCHECKED_IDLE_MAX: Duration = Duration::from_secs(1);
 /// ledger's first incarnation.
 const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(5);
 
-type Inquiry = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
+type ProbeFuture = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
 
 /// A client's endpoints, which are numbered from 0.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ struct EndpointTableState {
 
 #[derive(Debug, Default)]
 struct EndpointState {
-    inquiry: Option<WeakShared<Inquiry>>,
+    inquiry: Option<WeakShared<ProbeFuture>>,
     admitted: Option<AdmittedNode>,
     heard_at: Option<Instant>,
     round_trip: ShortestRoundTrip,
@@ -181,7 +181,7 @@ impl EndpointTable {
         self.verify_ledger(endpoint, &about).map(|(_, node)| node)
     }
 
-    fn inquire(&self, endpoint: usize) -> Shared<Inquiry> {
+    fn inquire(&self, endpoint: usize) -> Shared<ProbeFuture> {
         let mut state = self.state();
         let EndpointState { inquiry: running, round_trip, .. } = &mut state.endpoints[endpoint];
         if let Some(inquiry) = running.as_ref().and_then(WeakShared::upgrade).filter(|it| it.peek().is_none()) {
@@ -254,7 +254,7 @@ async fn inquiry(
     round_trip: ShortestRoundTrip,
 ) -> Result<Arc<wire::ClusterInfo>, Problem> {
     let began = Instant::now();
-    match timeout_excluding_lookup(&name, INQUIRY_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
+    match timeout_excluding_lookup(&name, PROBE_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
         Ok(answer) => answer.inspect(|_| round_trip.record(began.elapsed())).map(Arc::new).map_err(without_effect),
         Err(_elapsed) => Err(unanswered(&name)),
     }

@@ -56,13 +56,13 @@ impl RetryPolicy {
 
 /// A token bucket, stored as the time at which it will be full again (the generic cell rate algorithm).
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct RetryBudget {
     interval: Duration,
     burst: Duration,
     full_at: Mutex<Option<Instant>>,
 }
 
-impl Budget {
+impl RetryBudget {
     pub(crate) fn new(policy: &RetryPolicy) -> Self {
         let interval = Duration::from_secs(1) / policy.retries_per_second.max(1);
         Self { interval, burst: interval * policy.retries_burst.max(1), full_at: Mutex::new(None) }
@@ -98,7 +98,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_spent_budget_delays_and_refills() {
         let policy = RetryPolicy { retries_per_second: 10, retries_burst: 2, ..RetryPolicy::default() };
-        let budget = Budget::new(&policy);
+        let budget = RetryBudget::new(&policy);
         assert_eq!([budget.take(), budget.take()], [Duration::ZERO; 2]);
         assert_eq!(budget.take(), Duration::from_millis(100));
         tokio::time::advance(Duration::from_secs(1)).await;

@@ -24,7 +24,7 @@ use crate::connection::client::{Client, only};
 use crate::transaction::outcome::{Outcome, SignedSubmission};
 use crate::transaction::prepared::SignedTransaction;
 
-use in_flight::Flight;
+use in_flight::InFlightSubmission;
 
 /// The limits of a [`Submitter`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Default for SubmitterOptions {
 #[derive(Debug, Clone)]
 pub struct Submitter {
     client: Client,
-    queue: mpsc::UnboundedSender<Flight>,
+    queue: mpsc::UnboundedSender<InFlightSubmission>,
     // bounds the open submissions: those in the queue and those that the pipeline has taken from it
     permits: Arc<Semaphore>,
 }
@@ -117,7 +117,7 @@ impl Submitter {
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the window is never closed");
         let (reply, outcomes) = oneshot::channel();
         let deadline: Instant = self.client.deadline();
-        let flight = Flight::new(submission.clone(), deadline, reply, permit);
+        let flight = InFlightSubmission::new(submission.clone(), deadline, reply, permit);
         // if the pipeline has stopped, dropping the submission wakes the receiver with an error
         let _queued = self.queue.send(flight);
         PendingOutcomes { submission, outcomes }

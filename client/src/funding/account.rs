@@ -26,7 +26,7 @@ use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
 use crate::transaction::outputs::allocations_of;
 use crate::transaction::prepared::Prepared;
 
-use execution::Needs;
+use execution::RequiredInputs;
 use funding::FundsQueues;
 
 /// Applications should use [`crate::settle::Account`], which cannot pay twice when a call is repeated.
@@ -164,7 +164,7 @@ impl Account {
     /// If the quantity is not positive, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn issue(&self, symbol: Symbol, to: Party, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.run(Needs::NOTHING, &mut |transaction, _| {
+        self.run(RequiredInputs::NOTHING, &mut |transaction, _| {
             Ok(vec![self.prepare_with_reference(transaction.issue(self.asset(symbol), to, quantity))?])
         })
         .await
@@ -177,8 +177,10 @@ impl Account {
     #[compiled_once]
     pub async fn describe(&self, symbol: Symbol, name: AssetName, decimals: u8) -> Result<Outcome, AccountFault> {
         let description = AssetDescription { asset: self.asset(symbol), name, decimals };
-        self.run(Needs::NOTHING, &mut |transaction, _| Ok(vec![transaction.describe(description.clone()).prepare()?]))
-            .await
+        self.run(RequiredInputs::NOTHING, &mut |transaction, _| {
+            Ok(vec![transaction.describe(description.clone()).prepare()?])
+        })
+        .await
     }
 
     /// Destroys supply of an asset that this party issues, out of its own positions.
@@ -191,7 +193,7 @@ impl Account {
     #[compiled_once]
     pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let (asset, party) = (self.asset(symbol), self.party());
-        self.run_once(Needs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+        self.run_once(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
             if self.reference.is_none() {
                 return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
             }
@@ -210,7 +212,7 @@ impl Account {
     /// be read. This call has then paid nothing.
     #[compiled_once]
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.run_once(Needs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+        self.run_once(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
             transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
             Ok(vec![self.prepare_with_reference(transaction)?])
         })
@@ -225,7 +227,7 @@ impl Account {
     #[compiled_once]
     pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
         let chosen = self.mergeable(&asset, self.client.cluster().await?.limits.inputs_max);
-        self.run(Needs::Outputs(&chosen), &mut |transaction, inputs| {
+        self.run(RequiredInputs::Outputs(&chosen), &mut |transaction, inputs| {
             Ok(vec![transaction.spend_all(inputs).prepare()?])
         })
         .await
@@ -268,7 +270,7 @@ impl Account {
         let needs = needs_of(terms, &legs)?;
         let mut body = None;
         let outcome = self
-            .run_once(Needs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
+            .run_once(RequiredInputs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
                 transaction.spend_all(inputs);
                 for leg in &legs {
                     transaction.propose(terms, *leg, expires_at);
@@ -302,7 +304,7 @@ impl Account {
         let mut replacements = if chosen.len() < allocations.len() { REBUILDS_MAX } else { 0 };
         loop {
             let outcome = self
-                .run_once(Needs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
+                .run_once(RequiredInputs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
                     Ok(vec![self.prepare_with_reference(transaction.spend_all(inputs).settle(terms, &chosen))?])
                 })
                 .await?;
@@ -348,7 +350,11 @@ impl Account {
     async fn refund(&self, mut remaining: &[LiveOutput], refund: Refund<'_>) -> Result<Outcome, AccountFault> {
         loop {
             let (batch, rest) = remaining.split_at(refundable_prefix(remaining).len());
-            let needs = if matches!(refund, Refund::Reject(_)) { Needs::NOTHING } else { Needs::Outputs(batch) };
+            let needs = if matches!(refund, Refund::Reject(_)) {
+                RequiredInputs::NOTHING
+            } else {
+                RequiredInputs::Outputs(batch)
+            };
             let outcome = self
                 .run(needs, &mut |transaction, inputs| {
                     let transaction = match refund {

@@ -56,13 +56,13 @@ use crate::connection::submitter::{Submitter, SubmitterOptions};
 use crate::transaction::key::Key;
 
 use attempt::TransactionSender;
-use engine::{Engine, EngineOptions, Merging, SharedFunds};
+use engine::{Engine, EngineOptions, MergePolicy, SharedFunds};
 use intake::RequestIntake;
 use metrics::SharedMetrics;
 use selection::{Selector, SizedPool};
 use sizes::SizeEstimate;
 
-pub(crate) use engine::Refresh;
+pub(crate) use engine::RefreshMode;
 pub(crate) use request::RequestGuard;
 
 pub use command::{CoSigner, SignsAll};
@@ -79,7 +79,7 @@ pub use scope::{AssetScope, StrategyOwner};
 pub use swapper::{OpenOffer, SwapOptions, Swapper};
 
 /// The default limit on in-flight transactions per queue. More transactions would only wait in the node.
-const OPEN_MAX: usize = 4_096;
+const OPEN_TRANSACTIONS_MAX: usize = 4_096;
 
 /// The number of positions above a strategy's target at which separate merge transactions start. Not every strategy
 /// merges received positions as part of its payments, and other parties' transactions also create positions.
@@ -221,7 +221,7 @@ pub async fn open_for(
     config: &StrategyConfig,
     options: &StrategyOptions,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
-    open_refreshing(client, owner, config, options, Refresh::Always).await
+    open_refreshing(client, owner, config, options, RefreshMode::Always).await
 }
 
 pub(crate) async fn open_refreshing(
@@ -229,7 +229,7 @@ pub(crate) async fn open_refreshing(
     owner: StrategyOwner,
     config: &StrategyConfig,
     options: &StrategyOptions,
-    refresh: Refresh,
+    refresh: RefreshMode,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
     client.read_for(Arc::clone(&owner.signer));
     if let Some(outbox) = &options.outbox {
@@ -248,7 +248,7 @@ pub(crate) async fn open_refreshing(
         outbox: options.outbox.clone(),
         metrics: SharedMetrics::default(),
     });
-    let merge_down_to = |keep: usize| Some(Merging { at: keep.saturating_add(SURPLUS_POSITIONS_MAX), keep });
+    let merge_down_to = |keep: usize| Some(MergePolicy { at: keep.saturating_add(SURPLUS_POSITIONS_MAX), keep });
     let one_by_one = EngineOptions {
         batch_max: 1,
         linger: Duration::ZERO,
@@ -265,27 +265,28 @@ pub(crate) async fn open_refreshing(
         linger: bounded(linger),
         ..one_by_one
     };
-    let concurrent = |batch, linger| EngineOptions { open_max: OPEN_MAX, by_asset: true, ..batched(batch, linger) };
+    let concurrent =
+        |batch, linger| EngineOptions { open_max: OPEN_TRANSACTIONS_MAX, by_asset: true, ..batched(batch, linger) };
     let (selector, engine) = match config {
         StrategyConfig::Command => {
             let co_signer = options.co_signer.clone().ok_or(OpenFault::NoCoSigner)?;
-            return Ok(Arc::new(command::CommandLane::open(sender, co_signer, options).await?));
+            return Ok(Arc::new(command::CommandStrategy::open(sender, co_signer, options).await?));
         }
         StrategyConfig::Split { plan, gather } => {
             let planner = split::Planner { plan: plan.clone(), model: options.cost_model, gather: bounded(*gather) };
             return Ok(Arc::new(split::open(sender, planner, options).await?));
         }
         StrategyConfig::Naive => (
-            Selector::Unclaimed,
+            Selector::IgnoreClaims,
             EngineOptions { retries_max: 0, merging: None, ..concurrent(1, Duration::ZERO) },
         ),
-        StrategyConfig::Serial => (Selector::Everything, one_by_one),
-        StrategyConfig::Batching { batch, linger } => (Selector::Everything, batched(*batch, *linger)),
+        StrategyConfig::Serial => (Selector::AllPositions, one_by_one),
+        StrategyConfig::Batching { batch, linger } => (Selector::AllPositions, batched(*batch, *linger)),
         StrategyConfig::PerPosition { batch, linger } => {
-            (Selector::Everything, EngineOptions { by_asset: true, ..batched(*batch, *linger) })
+            (Selector::AllPositions, EngineOptions { by_asset: true, ..batched(*batch, *linger) })
         }
         StrategyConfig::Bookkeeping { batch, linger, net_at } => {
-            let merging = Some(Merging { at: *net_at, keep: 0 });
+            let merging = Some(MergePolicy { at: *net_at, keep: 0 });
             (Selector::Bookkeeping, EngineOptions { merging, ..concurrent(*batch, *linger) })
         }
         StrategyConfig::Shards { target, batch, linger } => {

@@ -50,7 +50,7 @@ pub struct WalletOptions {
 pub struct Wallet {
     shared: Arc<WalletInner>,
     // aborts the update task when the last clone is dropped
-    _follower: Arc<Follower>,
+    _follower: Arc<UpdateTask>,
 }
 
 #[derive(Debug)]
@@ -63,9 +63,9 @@ struct WalletInner {
 }
 
 #[derive(Debug)]
-struct Follower(tokio::task::JoinHandle<()>);
+struct UpdateTask(tokio::task::JoinHandle<()>);
 
-impl Drop for Follower {
+impl Drop for UpdateTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -104,7 +104,7 @@ impl Wallet {
             status: watch::Sender::new(Ok(())),
         });
         let task = seams::tasks::spawn(follow::follow(client.clone(), Arc::clone(&shared), from));
-        let wallet = Self { shared, _follower: Arc::new(Follower(task)) };
+        let wallet = Self { shared, _follower: Arc::new(UpdateTask(task)) };
         wallet.wait_until_batch(client, snapshot.last_head.batch).await?;
         Ok(wallet)
     }

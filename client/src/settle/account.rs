@@ -13,11 +13,11 @@ use proto::convert::Balances;
 
 use super::connection::TIMEOUT_MAX;
 use super::lookups::SharedLookups;
-use super::reference_queue::Turns;
+use super::reference_queue::ReferenceQueues;
 use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
 use super::{Error, Ledger, lock, log_time};
-use crate::funding::strategy::{self, AssetScope, OpenFault, Refresh, StrategyOptions, StrategyOwner, Swapper};
+use crate::funding::strategy::{self, AssetScope, OpenFault, RefreshMode, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
 /// A party with a signer. Clones share their state, and any number of calls can run concurrently.
@@ -44,7 +44,7 @@ pub(super) struct AccountState {
     client: Client,
     /// The contention strategy that funds the account's writes, or `None` once the connection is closed.
     strategy: Mutex<Option<Arc<Swapper>>>,
-    pub(super) turns: Turns,
+    pub(super) turns: ReferenceQueues,
     pub(super) swaps: Mutex<OpenSwaps>,
     pub(super) opened_at: LogTime,
     /// The number of upcoming writes that look up their reference before submitting. It is raised when a write turns
@@ -108,14 +108,21 @@ impl Account {
         let signer = Arc::new(CheckedSigner::new(signer, timeout));
         let owner = StrategyOwner { signer: signer.shared(), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
-        let strategy =
-            match strategy::open_refreshing(&client, owner, &ledger.0.strategy, &options, Refresh::OnDemand).await {
-                Ok(strategy) => {
-                    Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::unsettled)?.with_limited_claims())))
-                }
-                Err(OpenFault::Problem(problem)) => return Err(problem.into()),
-                Err(fault) => return Err(Error::invalid(fault)),
-            };
+        let strategy = match strategy::open_refreshing(
+            &client,
+            owner,
+            &ledger.0.strategy,
+            &options,
+            RefreshMode::OnDemand,
+        )
+        .await
+        {
+            Ok(strategy) => {
+                Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::unsettled)?.with_limited_claims())))
+            }
+            Err(OpenFault::Problem(problem)) => return Err(problem.into()),
+            Err(fault) => return Err(Error::invalid(fault)),
+        };
         let opened_at = client.now();
         let (file, turns, swaps, expected_repeats, references, balances) = Default::default();
         let state = AccountState {

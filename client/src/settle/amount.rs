@@ -26,7 +26,7 @@ pub struct Amount {
 enum Units {
     Payable(Quantity),
     /// The digits of a balance that exceeds the range of a quantity.
-    Huge(String),
+    Oversized(String),
 }
 
 impl Asset {
@@ -110,8 +110,9 @@ impl Asset {
     }
 
     pub(super) fn sum(&self, sum: MinorUnits) -> Amount {
-        let units =
-            sum.to_i128().map_or_else(|| Units::Huge(sum.to_string()), |units| Units::Payable(Quantity::new(units)));
+        let units = sum
+            .to_i128()
+            .map_or_else(|| Units::Oversized(sum.to_string()), |units| Units::Payable(Quantity::new(units)));
         Amount { asset: self.clone(), units }
     }
 
@@ -177,7 +178,7 @@ impl Amount {
     pub fn minor_units(&self) -> String {
         match &self.units {
             Units::Payable(quantity) => quantity.to_string(),
-            Units::Huge(digits) => digits.clone(),
+            Units::Oversized(digits) => digits.clone(),
         }
     }
 
@@ -189,7 +190,7 @@ impl Amount {
                 Ok(Leg { payer, receiver, asset: self.asset.id(), quantity })
             }
             Units::Payable(_) => Err(self.asset.invalid(AmountFault::NotPositive)),
-            Units::Huge(_) => Err(self.asset.invalid(AmountFault::TooLarge)),
+            Units::Oversized(_) => Err(self.asset.invalid(AmountFault::TooLarge)),
         }
     }
 }

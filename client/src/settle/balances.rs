@@ -9,7 +9,7 @@ use proto::convert::Balances;
 use proto::wire::find_position_request::After;
 use seams::compiled_once;
 
-use super::feed::Feed;
+use super::feed::ChangeFeed;
 use super::{Account, Amount, Asset, Cursor, Error};
 
 /// A party's holdings of one asset. Two values are equal if their amounts are, whatever their cursors.
@@ -88,7 +88,7 @@ impl Account {
             Ok((then, client.balances(self.party(), None, then).await?))
         };
         let (then, Balances { head, mut assets }) = ledger.read(self.timeout, read).await?;
-        let mut feed = Feed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
+        let mut feed = ChangeFeed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
         feed.until = Some(ledger.cursor_at(&head));
         while let Some(batches) = feed.next().await? {
             let changes = batches.iter().flat_map(|batch| &batch.events).flat_map(|event| &event.changes);

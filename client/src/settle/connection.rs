@@ -21,17 +21,18 @@ use crate::{
     Client, ClientBuilder, LedgerMismatch, Signer, Submitter, SubmitterOptions, TlsFiles, TlsIdentity, holdings,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer timeouts are shortened to ten years, so that deadlines cannot overflow.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The minimum time that must remain for another attempt. With less, a call reports why the cluster is unavailable
 /// instead of retrying and timing out.
-pub(super) const REATTEMPT_MIN: Duration = Duration::from_secs(2);
+pub(super) const RETRY_TIME_LEFT_MIN: Duration = Duration::from_secs(2);
 /// How often slow writes check whether the ledger was restored.
 pub(super) const RESTORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum size of the asset cache. A limit is needed because anyone can send a party new assets.
-const ASSETS_MAX: usize = 100_000;
-const STRATEGY: StrategyConfig = StrategyConfig::Shards { target: 4, batch: 200, linger: Duration::from_millis(10) };
+const CACHED_ASSETS_MAX: usize = 100_000;
+const DEFAULT_STRATEGY: StrategyConfig =
+    StrategyConfig::Shards { target: 4, batch: 200, linger: Duration::from_millis(10) };
 
 /// A connection to a cluster, which fails over between nodes. Clones share the connection.
 #[derive(Debug, Clone)]
@@ -206,8 +207,14 @@ impl Ledger {
     /// ```
     pub fn builder(name: &str) -> LedgerBuilder {
         let client = Client::builder().ledger(ClusterId::of_name(name)).sign_observed_head(true).confirm_time();
-        LedgerBuilder { client, tls: None, timeout: TIMEOUT, strategy: STRATEGY, conceals_balances: true }
-            .timeout(TIMEOUT)
+        LedgerBuilder {
+            client,
+            tls: None,
+            timeout: DEFAULT_TIMEOUT,
+            strategy: DEFAULT_STRATEGY,
+            conceals_balances: true,
+        }
+        .timeout(DEFAULT_TIMEOUT)
     }
 
     /// Creates an empty ledger for tests, which applies the production rules. Its clock is stopped at the current time. To
@@ -381,7 +388,9 @@ impl Ledger {
         let attempts = async {
             loop {
                 match attempt().await {
-                    Err(error) if error.is_transient() && started.elapsed() + REATTEMPT_MIN < limit => rounds += 1,
+                    Err(error) if error.is_transient() && started.elapsed() + RETRY_TIME_LEFT_MIN < limit => {
+                        rounds += 1
+                    }
                     result => return result,
                 }
                 sleep(self.client().jittered_pause(rounds)).await;
@@ -424,7 +433,7 @@ impl Ledger {
 
     fn cache(&self, asset: &Asset) {
         let mut assets = lock(&self.0.assets);
-        if assets.len() >= ASSETS_MAX {
+        if assets.len() >= CACHED_ASSETS_MAX {
             assets.clear();
         }
         if asset.decimals().is_some() {

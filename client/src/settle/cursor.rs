@@ -27,7 +27,7 @@ const CHECKSUM_BYTES: usize = 4;
 /// 256-character cursor.
 type PartyPrefix = [u8; 12];
 /// The sort key of a cursor or event within one ledger history: batch, event and party.
-pub(super) type Rank = (u64, (Sequence, u16), PartyPrefix);
+pub(super) type SortKey = (u64, (Sequence, u16), PartyPrefix);
 
 /// A position in the log. Store it as text of at most 256 characters, and parse it after a restart. It identifies the ledger's
 /// history, so resuming from it fails if the ledger has been restored from a backup.
@@ -62,7 +62,7 @@ impl Cursor {
         self.0.batch
     }
 
-    pub(super) fn rank(&self) -> Rank {
+    pub(super) fn rank(&self) -> SortKey {
         (
             self.0.batch,
             self.0.within.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),

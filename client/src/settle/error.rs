@@ -19,10 +19,10 @@ const SIGNATURE_INVALID: (u16, &str) = (126, "SignatureInvalid");
 
 /// Why a call failed. [`Self::kind`] says what to do next.
 #[derive(Clone)]
-pub struct Error(Box<Details>);
+pub struct Error(Box<ErrorDetails>);
 
 #[derive(Clone)]
-struct Details {
+struct ErrorDetails {
     kind: ErrorKind,
     code: u16,
     message: String,
@@ -147,7 +147,7 @@ impl Error {
 
     pub(super) fn new(kind: ErrorKind, code: u16, message: impl Display) -> Self {
         let message = message.to_string();
-        Self(Box::new(Details { kind, code, message, reference: None, original: None, is_transient: false }))
+        Self(Box::new(ErrorDetails { kind, code, message, reference: None, original: None, is_transient: false }))
     }
 
     /// Creates an error whose message starts with a documented error code and name.

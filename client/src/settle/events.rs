@@ -13,7 +13,7 @@ use proto::Problem;
 use proto::convert::{BatchChanges, Consistency};
 use seams::compiled_once;
 
-use super::feed::Feed;
+use super::feed::ChangeFeed;
 use super::reads::body_of;
 use super::settlement::{assets_of, inherit};
 use super::{Account, Amount, Asset, Cursor, Error, Kind, LOOKUPS_MAX, Ledger, Settlement};
@@ -182,7 +182,7 @@ impl Events {
         until: Option<Cursor>,
     ) -> Self {
         let (mut feed, has_end) = (
-            Feed::new(&ledger, accounts.iter().map(Account::party).collect(), timeout, after.clone()),
+            ChangeFeed::new(&ledger, accounts.iter().map(Account::party).collect(), timeout, after.clone()),
             until.is_some(),
         );
         feed.until = until;
@@ -265,7 +265,7 @@ impl fmt::Debug for Events {
     }
 }
 
-async fn next_page(feed: &mut Feed) -> Result<Option<Page>, Error> {
+async fn next_page(feed: &mut ChangeFeed) -> Result<Option<Page>, Error> {
     let (ledger, before) = (feed.ledger.clone(), feed.cursor.clone());
     let Some(batches) = feed.next().await? else { return Ok(None) };
     let describe = || async {

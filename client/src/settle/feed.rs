@@ -15,9 +15,9 @@ use super::{Cursor, Error, ErrorKind, Ledger};
 /// The maximum number of buffered batches. The events of these batches share their asset and proposal lookups.
 const BATCHES_MAX: usize = 64;
 
-type Batches = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
+type BatchChunkStream = BoxStream<'static, Vec<Result<BatchChanges, Problem>>>;
 
-pub(super) struct Feed {
+pub(super) struct ChangeFeed {
     pub(super) ledger: Ledger,
     parties: Vec<Party>,
     pub(super) timeout: Duration,
@@ -25,10 +25,10 @@ pub(super) struct Feed {
     /// The position after the last batch returned.
     pub(super) cursor: Option<Cursor>,
     /// The open subscription, which continues at `cursor`. `None` if the feed must subscribe before the next read.
-    batches: Option<Batches>,
+    batches: Option<BatchChunkStream>,
 }
 
-impl Feed {
+impl ChangeFeed {
     pub(super) fn new(ledger: &Ledger, parties: Vec<Party>, timeout: Duration, after: Option<Cursor>) -> Self {
         Self { ledger: ledger.clone(), parties, timeout, until: None, cursor: after, batches: None }
     }
@@ -111,7 +111,7 @@ impl Feed {
     }
 }
 
-async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<Batches, Error> {
+async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<BatchChunkStream, Error> {
     let from_batch = match after {
         Some(cursor) => {
             let skips = is_planted(Flaw::CursorSkipsRestOfBatch) && cursor.0.within.is_some();

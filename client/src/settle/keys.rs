@@ -19,7 +19,7 @@ use crate::connection::policy::retired_keys;
 use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, Signer, sign_policy_change};
 
 /// How often [`Account::wait_for_recovery`] polls the policy. The interval equals the shortest allowed recovery delay.
-const RECOVERY_POLL: Duration = Duration::from_secs(1);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A committed key rotation.
 #[derive(Clone)]
@@ -295,7 +295,7 @@ impl Account {
             if let Some(recovery) = self.ledger().policy(self.party()).await?.pending_recovery() {
                 return Ok(recovery);
             }
-            sleep(RECOVERY_POLL).await;
+            sleep(RECOVERY_POLL_INTERVAL).await;
         }
     }
 

@@ -12,21 +12,21 @@ use super::{Error, lock};
 /// The maximum number of concurrent reads of one kind. Further calls wait, and share the next read.
 const IN_FLIGHT_MAX: usize = 4;
 
-type UnsentRead<K, V> = (BTreeSet<K>, Results<K, V>);
-type Results<K, V> = Shared<BoxFuture<'static, Result<Arc<BTreeMap<K, V>>, Error>>>;
+type UnsentRead<K, V> = (BTreeSet<K>, SharedResults<K, V>);
+type SharedResults<K, V> = Shared<BoxFuture<'static, Result<Arc<BTreeMap<K, V>>, Error>>>;
 
 #[derive(Debug)]
-pub(super) struct SharedLookups<K, V>(Arc<Queue<K, V>>);
+pub(super) struct SharedLookups<K, V>(Arc<LookupQueue<K, V>>);
 
 #[derive(Debug)]
-struct Queue<K, V> {
+struct LookupQueue<K, V> {
     in_flight: Semaphore,
     next: Mutex<Option<UnsentRead<K, V>>>,
 }
 
 impl<K, V> Default for SharedLookups<K, V> {
     fn default() -> Self {
-        Self(Arc::new(Queue { in_flight: Semaphore::new(IN_FLIGHT_MAX), next: Mutex::default() }))
+        Self(Arc::new(LookupQueue { in_flight: Semaphore::new(IN_FLIGHT_MAX), next: Mutex::default() }))
     }
 }
 
@@ -45,7 +45,7 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
         &self,
         keys: impl IntoIterator<Item = K>,
         read: impl FnOnce(Vec<K>) -> F + Send + 'static,
-    ) -> Results<K, V>
+    ) -> SharedResults<K, V>
     where
         F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
     {

@@ -7,7 +7,7 @@ use ledger::{AssetDescription, AssetType, EventKind, Leg, Limits, Party, Terms};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::write::{Call, Committed, Write};
+use super::write::{Call, CommittedTransaction, Write};
 use super::{Account, Amount, Asset, Error, ErrorKind, Kind, Settlement, Transfer};
 use crate::connection::idempotency::has_content;
 use crate::funding::legs::needs_of;
@@ -131,7 +131,7 @@ impl Payment {
         Request::Settle(Proposal { terms: Terms { legs: vec![self.leg], nonce: 0 }, allocations: Vec::new() })
     }
 
-    fn settlement(&self, call: &Call, committed: Committed) -> Settlement {
+    fn settlement(&self, call: &Call, committed: CommittedTransaction) -> Settlement {
         call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).caused_by(self.kind)
     }
 }

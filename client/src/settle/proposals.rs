@@ -8,7 +8,7 @@ use ledger::{Contract, EventKind, Leg, Party, Rejection, SettlementEvent, Terms,
 use proto::convert::{Consistency, Proposal, TermsStatus};
 use seams::compiled_once;
 
-use super::trade::Side;
+use super::trade::TradeSide;
 use super::write::{Call, Write};
 use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
 use crate::connection::idempotency::{has_content, same_legs};
@@ -16,7 +16,7 @@ use crate::funding::legs::refundable_prefix;
 use crate::funding::strategy::Request;
 use crate::{ReferenceForms, quoted_text};
 
-const EXPIRY: Duration = Duration::from_secs(600);
+const DEFAULT_EXPIRY: Duration = Duration::from_secs(600);
 
 impl Account {
     /// Proposes a trade, which locks the amount to deliver until the proposal ends. A repeat returns the proposal's current
@@ -35,7 +35,7 @@ impl Account {
     pub async fn propose(&self, reference: &str, trade: &Trade) -> Result<Settlement, Error> {
         let (legs, amounts) =
             (trade.side_of(self.party(), reference)?.legs, vec![trade.deliver.clone(), trade.receive.clone()]);
-        self.write(reference, Propose { legs, amounts, expires_in: trade.expires_in.unwrap_or(EXPIRY) }).await
+        self.write(reference, Propose { legs, amounts, expires_in: trade.expires_in.unwrap_or(DEFAULT_EXPIRY) }).await
     }
 
     /// Accepts the counterparty's proposal, which settles the trade. The proposal must have the same reference, unless you set
@@ -179,13 +179,13 @@ impl Write for Propose {
     }
 }
 
-struct Accept(Side);
+struct Accept(TradeSide);
 
 impl Write for Accept {
     type Output = Settlement;
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
-        let (account, Side { trade, legs, theirs }) = (&call.account, &self.0);
+        let (account, TradeSide { trade, legs, theirs }) = (&call.account, &self.0);
         let expected = Terms::referenced(vec![legs[1], legs[0]], &trade.counterparty, theirs.plain());
         let proposal = account.funded_proposal(trade.counterparty, theirs, Some(expected.id())).await?;
         let terms = proposal.terms.clone();
@@ -205,7 +205,7 @@ impl Write for Accept {
     }
 
     async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        let Side { trade, legs, theirs } = &self.0;
+        let TradeSide { trade, legs, theirs } = &self.0;
         call.acceptance(trade.counterparty, theirs, |event| has_content(event, EventKind::Settled, legs)).await
     }
 }

@@ -13,37 +13,37 @@ use super::lock;
 
 /// The minimum number of recent references that are tracked: enough for one offer's validity period at the peak write
 /// rate.
-const RECENT_MIN: usize = 100_000;
+const RECENT_REFERENCES_MIN: usize = 100_000;
 
 #[derive(Clone, Default)]
-pub(super) struct Turns(Arc<Mutex<References>>);
+pub(super) struct ReferenceQueues(Arc<Mutex<QueueState>>);
 
 /// The write queues and recently used references of an account. References are stored as hashes, because a collision
 /// only delays a write.
 #[derive(Default)]
-struct References {
+struct QueueState {
     /// The waiting writes of each reference that has a write in flight.
-    queues: HashMap<u64, Waiting, FixedState>,
+    queues: HashMap<u64, WaitingWrites, FixedState>,
     recent: HashSet<u64, FixedState>,
     older: HashSet<u64, FixedState>,
 }
 
-type Waiting = VecDeque<oneshot::Sender<()>>;
+type WaitingWrites = VecDeque<oneshot::Sender<()>>;
 
 /// A write's slot in the queue of its reference. Dropping the slot lets the next write start.
-pub(super) struct Turn {
-    turns: Turns,
+pub(super) struct QueueSlot {
+    turns: ReferenceQueues,
     key: u64,
     /// Whether the account has recently been called with the reference.
     pub(super) is_known: bool,
     start: Option<oneshot::Receiver<()>>,
 }
 
-impl Turns {
-    pub(super) fn join(&self, reference: &SettlementReference) -> Turn {
+impl ReferenceQueues {
+    pub(super) fn join(&self, reference: &SettlementReference) -> QueueSlot {
         let key = FixedState::default().hash_one(reference);
-        let References { queues, recent, older } = &mut *lock(&self.0);
-        if recent.len() >= RECENT_MIN {
+        let QueueState { queues, recent, older } = &mut *lock(&self.0);
+        if recent.len() >= RECENT_REFERENCES_MIN {
             std::mem::swap(recent, older);
             recent.clear();
         }
@@ -59,11 +59,11 @@ impl Turns {
                 Some(start)
             }
         };
-        Turn { turns: self.clone(), key, is_known, start }
+        QueueSlot { turns: self.clone(), key, is_known, start }
     }
 }
 
-impl Turn {
+impl QueueSlot {
     pub(super) const fn must_wait(&self) -> bool {
         self.start.is_some()
     }
@@ -76,7 +76,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         let queues = &mut lock(&self.turns.0).queues;
         // hold the lock, so that the start signal cannot arrive between this check and dropping the receiver
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_write_that_stops_waiting_neither_blocks_nor_releases_later_writes() {
-        let turns = Turns::default();
+        let turns = ReferenceQueues::default();
         let [first, gives_up, unaware, mut last, other] =
             ["A", "A", "A", "A", "B"].map(|text| turns.join(&text.parse().expect("a letter")));
         assert!(!first.must_wait() && !other.must_wait());

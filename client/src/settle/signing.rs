@@ -15,7 +15,7 @@ use super::lock;
 use crate::connection::policy::has_retired_keys;
 use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
-const RESOURCE: &str = "signer";
+const FAILURE_RESOURCE: &str = "signer";
 const REFUSAL_RESOURCE: &str = "signer-refusal";
 
 /// The error with which a [`Signer`] declines a transaction. The write then fails as [`super::ErrorKind::Rejected`]. Any other error
@@ -46,7 +46,7 @@ pub(super) struct CheckedSigner {
 /// Returns whether `problem` reports a failure of the signer. Such failures are not retried, to avoid sending the
 /// signer repeated requests.
 pub(super) fn has_failed(problem: &Problem) -> bool {
-    problem.resource.as_ref().is_some_and(|(kind, _)| kind == RESOURCE)
+    problem.resource.as_ref().is_some_and(|(kind, _)| kind == FAILURE_RESOURCE)
 }
 
 impl CheckedSigner {
@@ -81,7 +81,7 @@ impl CheckedSigner {
                 return problem;
             }
             Problem {
-                resource: Some((RESOURCE.to_owned(), self.party().to_string())),
+                resource: Some((FAILURE_RESOURCE.to_owned(), self.party().to_string())),
                 ..Problem::new(problem.kind, format!("the signer failed, so nothing was sent: {}", problem.message))
             }
         })

@@ -9,8 +9,8 @@ use ledger::{EventKind, LogTime, Note, SettlementReference, TransactionId};
 use seams::compiled_once;
 use tokio::time::sleep;
 
-use super::trade::Side;
-use super::write::{Call, Committed, Write};
+use super::trade::TradeSide;
+use super::write::{Call, CommittedTransaction, Write};
 use super::{Account, Error, ErrorKind, Settlement, Trade, lock, millis};
 use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
@@ -35,10 +35,10 @@ pub(super) struct OpenSwaps {
     offers: BTreeMap<SettlementReference, OpenOffer>,
     /// The swaps that this account has countersigned. A reference can have several, because a counterparty may renew
     /// its offer while an earlier countersignature is still valid.
-    countersigned: BTreeMap<SettlementReference, BTreeMap<TransactionId, Countersigned>>,
+    countersigned: BTreeMap<SettlementReference, BTreeMap<TransactionId, CountersignedSwap>>,
 }
 
-struct Countersigned {
+struct CountersignedSwap {
     offer: SwapOffer,
     acceptance: SwapAcceptance,
     signed_at: LogTime,
@@ -48,7 +48,7 @@ struct Countersigned {
 impl OpenSwaps {
     /// Whether the reference already belonged to another settlement when this account countersigned.
     pub(super) fn conflicts_with(&self, reference: &SettlementReference, found: &Settlement) -> bool {
-        let is_other = |signed: &Countersigned| {
+        let is_other = |signed: &CountersignedSwap| {
             found.terms != Some(signed.offer.terms().id()) && found.time < Some(signed.signed_at)
         };
         self.countersigned.get(reference).is_some_and(|all| all.values().all(is_other))
@@ -126,7 +126,7 @@ impl Account {
     }
 }
 
-impl Side {
+impl TradeSide {
     fn swapper(&self, call: &Call) -> Result<(Arc<Swapper>, SwapOptions), Error> {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
@@ -180,7 +180,7 @@ fn check_validity(limit: Option<LogTime>, valid_until: LogTime) -> Result<(), Er
     }
 }
 
-struct Offer(Side);
+struct Offer(TradeSide);
 
 impl Write for Offer {
     type Output = SwapStep;
@@ -212,7 +212,7 @@ impl Write for Offer {
     }
 }
 
-struct Countersign(Side, SwapOffer);
+struct Countersign(TradeSide, SwapOffer);
 
 impl Write for Countersign {
     type Output = SwapStep;
@@ -246,7 +246,7 @@ impl Write for Countersign {
         let (acceptance, outcome) =
             swapper.accept(offer, offer.terms(), &options).await.map_err(|fault| side.explain(fault))?;
         let transaction = acceptance.transaction();
-        let signed = Countersigned {
+        let signed = CountersignedSwap {
             offer: offer.clone(),
             acceptance: acceptance.clone(),
             signed_at: call.account.client().now(),
@@ -287,7 +287,7 @@ impl Write for Countersign {
 
 impl Countersign {
     fn check(&self) -> Result<(), SwapFault> {
-        let Self(Side { trade, legs, theirs }, offer) = self;
+        let Self(TradeSide { trade, legs, theirs }, offer) = self;
         crate::transaction::swap::require(
             same_legs(&offer.terms().legs, legs),
             "the offer's parties or amounts differ from the trade",
@@ -301,7 +301,7 @@ impl Countersign {
     }
 }
 
-struct Complete(Side, SwapAcceptance);
+struct Complete(TradeSide, SwapAcceptance);
 
 impl Complete {
     async fn check_keys(&self, call: &Call) -> Result<(), Error> {
@@ -346,7 +346,7 @@ impl Write for Complete {
         let committed = match open {
             Some(open) => {
                 let settled = open.settle(acceptance).map_err(Error::swap)?.await;
-                settled.map(Committed::from).map_err(Error::unsettled)
+                settled.map(CommittedTransaction::from).map_err(Error::unsettled)
             }
             None => {
                 let latest = side.swapper(call)?.1.latest_expiry(account.client().now());

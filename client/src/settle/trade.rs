@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ledger::{Leg, Party, Terms};
 
-use super::write::{Call, Committed, parse_reference};
+use super::write::{Call, CommittedTransaction, parse_reference};
 use super::{Amount, Error, Settlement, Transfer};
 use crate::ReferenceForms;
 
@@ -58,7 +58,7 @@ impl Trade {
         Self { their_reference: Some(reference.to_owned()), ..self }
     }
 
-    pub(super) fn side_of(&self, party: Party, reference: &str) -> Result<Side, Error> {
+    pub(super) fn side_of(&self, party: Party, reference: &str) -> Result<TradeSide, Error> {
         if self.counterparty == party {
             return Err(Error::invalid("a party cannot trade with itself: check the counterparty"));
         }
@@ -67,12 +67,12 @@ impl Trade {
         }
         let legs = vec![self.deliver.leg(party, self.counterparty)?, self.receive.leg(self.counterparty, party)?];
         let theirs = parse_reference(self.their_reference.as_deref().unwrap_or(reference))?;
-        Ok(Side { trade: self.clone(), legs, theirs })
+        Ok(TradeSide { trade: self.clone(), legs, theirs })
     }
 }
 
 /// One party's side of a trade, validated and converted to legs.
-pub(super) struct Side {
+pub(super) struct TradeSide {
     pub(super) trade: Trade,
     /// The caller's leg, then the counterparty's.
     pub(super) legs: Vec<Leg>,
@@ -80,13 +80,13 @@ pub(super) struct Side {
     pub(super) theirs: ReferenceForms,
 }
 
-impl Side {
+impl TradeSide {
     /// The terms that the caller proposes or offers. Desks and wallets derive the same terms from the reference.
     pub(super) fn terms(&self, call: &Call) -> Terms {
         Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain())
     }
 
-    pub(super) fn settlement(&self, call: &Call, committed: Committed, terms: &Terms) -> Settlement {
+    pub(super) fn settlement(&self, call: &Call, committed: CommittedTransaction, terms: &Terms) -> Settlement {
         let Trade { counterparty, deliver, receive, .. } = &self.trade;
         let transfer =
             |leg: &Leg| Transfer::new(leg, if leg.payer == *counterparty { receive } else { deliver }.asset());

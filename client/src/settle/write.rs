@@ -21,8 +21,8 @@ use seams::compiled_once;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connection::{REATTEMPT_MIN, RESTORE_CHECK_INTERVAL, no_result};
-use super::reference_queue::Turn;
+use super::connection::{RESTORE_CHECK_INTERVAL, RETRY_TIME_LEFT_MIN, no_result};
+use super::reference_queue::QueueSlot;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
 use crate::funding::strategy::{self, Request, RequestGuard};
 use crate::transaction::outcome::SignedSubmission;
@@ -38,13 +38,13 @@ const EXPECTED_REPEATS: u32 = 8;
 
 /// A committed transaction.
 #[derive(Clone, Copy)]
-pub(super) struct Committed {
+pub(super) struct CommittedTransaction {
     transaction: TransactionId,
     batch: u64,
     time: Option<LogTime>,
 }
 
-impl From<strategy::Settled> for Committed {
+impl From<strategy::Settled> for CommittedTransaction {
     fn from(settled: strategy::Settled) -> Self {
         Self { transaction: settled.transaction, batch: settled.batch, time: settled.kept.log_time }
     }
@@ -134,7 +134,7 @@ impl Account {
 impl Call {
     /// Joins the queue of writes with this reference. The returned watch receiver makes [`super::Ledger::close`] wait
     /// for the write.
-    pub(super) fn take_turn(&self) -> (Turn, watch::Receiver<()>) {
+    pub(super) fn take_turn(&self) -> (QueueSlot, watch::Receiver<()>) {
         (self.account.state.turns.join(self.forms.plain()), self.account.ledger().0.writes.subscribe())
     }
 
@@ -157,7 +157,7 @@ impl Call {
     pub(super) async fn spawn<W: Write>(
         self,
         write: W,
-        (mut turn, in_flight): (Turn, watch::Receiver<()>),
+        (mut turn, in_flight): (QueueSlot, watch::Receiver<()>),
         failure: Option<Error>,
     ) -> Result<W::Output, Error> {
         let (account, deadline) = (self.account.clone(), self.deadline);
@@ -200,7 +200,7 @@ impl Call {
             }
             sleep(self.account.client().jittered_pause(rounds)).await;
             rounds += 1;
-            let needed = if failure.kind() == ErrorKind::Unavailable { REATTEMPT_MIN } else { Duration::ZERO };
+            let needed = if failure.kind() == ErrorKind::Unavailable { RETRY_TIME_LEFT_MIN } else { Duration::ZERO };
             if Instant::now() + needed >= self.deadline {
                 return Err(Error::unknown(failure));
             }
@@ -250,7 +250,7 @@ impl Call {
     /// Builds the [`Settlement`] for a transaction that this call committed.
     pub(super) fn settlement(
         &self,
-        Committed { transaction, batch, time }: Committed,
+        CommittedTransaction { transaction, batch, time }: CommittedTransaction,
         transfers: Vec<Transfer>,
     ) -> Settlement {
         let references = vec![(self.account.party(), self.forms.plain().clone())];
@@ -258,8 +258,8 @@ impl Call {
     }
 
     /// Funds and submits a request that pays `asset`, using the account's contention strategy.
-    pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<Committed, Error> {
-        self.enqueue(request, None)?.await.map(Committed::from).map_err(|fault| asset.explain(fault))
+    pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<CommittedTransaction, Error> {
+        self.enqueue(request, None)?.await.map(CommittedTransaction::from).map_err(|fault| asset.explain(fault))
     }
 
     pub(super) fn enqueue(&self, request: Request, guard: Option<RequestGuard>) -> Result<strategy::Settlement, Error> {
@@ -269,7 +269,10 @@ impl Call {
     }
 
     /// Builds and submits a transaction that spends none of the party's positions.
-    pub(super) async fn send(&self, build: impl FnOnce(&mut TransactionBuilder)) -> Result<Committed, Error> {
+    pub(super) async fn send(
+        &self,
+        build: impl FnOnce(&mut TransactionBuilder),
+    ) -> Result<CommittedTransaction, Error> {
         let mut transaction = self.begin().await?;
         build(&mut transaction);
         self.sign_and_submit(transaction.into_prepared().map_err(Error::unsettled)?).await
@@ -281,7 +284,7 @@ impl Call {
         Ok(transaction)
     }
 
-    pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<Committed, Error> {
+    pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<CommittedTransaction, Error> {
         self.committed(self.submit(vec![prepared]).await?)
     }
 
@@ -304,12 +307,12 @@ impl Call {
         Ok(outcome)
     }
 
-    pub(super) fn committed(&self, outcome: Outcome) -> Result<Committed, Error> {
+    pub(super) fn committed(&self, outcome: Outcome) -> Result<CommittedTransaction, Error> {
         // a fresh rebuild counter is enough, because the call's deadline limits the attempts
         let is_outdated = Rebuilds::default().should_rebuild(self.account.client(), &outcome);
         match outcome {
             Outcome::Committed { record, batch } => {
-                Ok(Committed { transaction: record.transaction, batch, time: Some(record.log_time) })
+                Ok(CommittedTransaction { transaction: record.transaction, batch, time: Some(record.log_time) })
             }
             Outcome::Rejected { rejection, .. } => Err(Error::rejection(&rejection)),
             Outcome::Refused { problem } if is_outdated => Err(Error::from(problem).transient(true)),

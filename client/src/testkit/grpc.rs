@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::connection::api::{BatchStream, LedgerApi};
 
-type Messages<T> = BoxStream<'static, Result<T, Status>>;
+type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Serves a node, usually a [`super::LocalNode`], without TLS. Dropping the future stops it from accepting connections.
 ///
@@ -45,7 +45,7 @@ impl<N: LedgerApi> NodeService<N> {
     }
 }
 
-fn messages<T: 'static>(stream: BoxStream<'static, Result<T, Problem>>) -> Messages<T> {
+fn messages<T: 'static>(stream: BoxStream<'static, Result<T, Problem>>) -> ResponseStream<T> {
     stream.map_err(Status::from).boxed()
 }
 
@@ -69,11 +69,11 @@ macro_rules! forward {
 
 #[tonic::async_trait]
 impl<N: LedgerApi> Ledger for NodeService<N> {
-    type SubmitStreamStream = Messages<wire::SubmissionResult>;
-    type SubmitBatchesStream = Messages<wire::SubmitResponse>;
-    type WatchChangesStream = Messages<wire::BatchChanges>;
-    type WatchEventsStream = Messages<wire::BatchEvents>;
-    type WatchUpdatesStream = Messages<wire::Update>;
+    type SubmitStreamStream = ResponseStream<wire::SubmissionResult>;
+    type SubmitBatchesStream = ResponseStream<wire::SubmitResponse>;
+    type WatchChangesStream = ResponseStream<wire::BatchChanges>;
+    type WatchEventsStream = ResponseStream<wire::BatchEvents>;
+    type WatchUpdatesStream = ResponseStream<wire::Update>;
 
     forward! {
         submit(SubmitRequest) -> wire::SubmitResponse;
@@ -129,8 +129,8 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
 }
 
 impl<N: LedgerApi> Proofs for NodeService<N> {
-    type WatchEvidenceStream = Messages<wire::BatchEvidence>;
-    type WatchAttestationsStream = Messages<wire::NumberedAttestation>;
+    type WatchEvidenceStream = ResponseStream<wire::BatchEvidence>;
+    type WatchAttestationsStream = ResponseStream<wire::NumberedAttestation>;
 
     forward! {
         submit_attestation(SubmitAttestationRequest) -> wire::SubmitAttestationResponse;

@@ -16,7 +16,7 @@ use ledger::transaction::SeenHead;
 use ledger::{Head, LogTime, Party, Receipt, Sequence, SignedHead, TermsId};
 use proto::addressee::Addressee;
 use proto::convert::{self, BatchEvents, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
-use proto::privacy::{PassRefusal, party_is_blocked};
+use proto::privacy::{CredentialRefusal, party_is_blocked};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,7 +29,7 @@ use crate::connection::api::{BatchStream, ChangeStream, EventStream, LedgerApi, 
 use crate::transaction::outputs::sum_outputs;
 
 /// How many messages a pipeline queues in each direction.
-const PIPELINE_MESSAGES: usize = 4;
+const PIPELINE_MESSAGES_MAX: usize = 4;
 /// The maximum number of outputs in a page of holdings.
 const PAGE_OUTPUTS_MAX: usize = 1_000;
 /// The maximum number of proposals in a page. The limit is small so that tests exercise pagination.
@@ -54,7 +54,7 @@ pub enum Mishap {
 #[derive(Debug)]
 pub struct LocalNode {
     core: Arc<LocalLedgerInner>,
-    submissions: Arc<Submissions>,
+    submissions: Arc<SubmissionExecutor>,
     /// Whether the node is running. Streams end when it stops.
     up: watch::Sender<bool>,
     /// The ledger and incarnation that the client expects. Calls are refused if the node serves a different one.
@@ -63,7 +63,7 @@ pub struct LocalNode {
 
 impl LocalNode {
     pub(super) fn new(core: Arc<LocalLedgerInner>) -> Self {
-        let submissions = Submissions {
+        let submissions = SubmissionExecutor {
             core: Arc::clone(&core),
             mishaps: Mutex::default(),
             held: watch::Sender::new(None),
@@ -157,7 +157,7 @@ impl LocalNode {
 
 /// Executes a node's submissions, and injects the planned faults.
 #[derive(Debug)]
-struct Submissions {
+struct SubmissionExecutor {
     core: Arc<LocalLedgerInner>,
     mishaps: Mutex<VecDeque<Mishap>>,
     /// The submissions that are held back, or `None` while submissions are executed immediately.
@@ -175,7 +175,7 @@ fn connection_reset() -> Problem {
     Problem::new(ProblemKind::OutcomeUnknown, "connection reset")
 }
 
-impl Submissions {
+impl SubmissionExecutor {
     /// Waits for the cost model's delay, if there is one, and then executes all submissions in the request.
     async fn execute(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
         let due = request.submissions.iter().map(|submission| self.core.due(&submission.transactions)).max();
@@ -302,8 +302,8 @@ impl LedgerApi for LocalNode {
         let disconnected = self.disconnected();
         async move {
             up?;
-            let (outgoing, mut requests) = mpsc::channel(PIPELINE_MESSAGES);
-            let (results, incoming) = mpsc::channel(PIPELINE_MESSAGES);
+            let (outgoing, mut requests) = mpsc::channel(PIPELINE_MESSAGES_MAX);
+            let (results, incoming) = mpsc::channel(PIPELINE_MESSAGES_MAX);
             seams::tasks::spawn(async move {
                 // cancelling drops the open submissions, as stopping a real node does
                 tokio::select! {
@@ -633,17 +633,17 @@ impl LedgerApi for LocalNode {
 fn check_credentials(core: &LocalLedgerInner, passes: &[Bytes]) -> Result<(), Problem> {
     let Some(blocked) = core.blocked_readers.borrow().clone() else { return Ok(()) };
     if passes.is_empty() {
-        return Err(PassRefusal::Needed.problem("the ledger is private"));
+        return Err(CredentialRefusal::Needed.problem("the ledger is private"));
     }
     for bytes in passes {
         let credential =
-            ReadCredential::decode(bytes).map_err(|fault| PassRefusal::Invalid.problem(fault.to_string()))?;
+            ReadCredential::decode(bytes).map_err(|fault| CredentialRefusal::Invalid.problem(fault.to_string()))?;
         let party = credential.content.party;
         if blocked.contains(&party) {
             return Err(party_is_blocked(&party));
         }
         if !credential.is_current(core.state().policies.states.get(&party).map(|state| &**state)) {
-            return Err(PassRefusal::Invalid.problem("the read credential is revoked"));
+            return Err(CredentialRefusal::Invalid.problem("the read credential is revoked"));
         }
     }
     Ok(())

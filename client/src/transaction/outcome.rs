@@ -11,9 +11,9 @@ use proto::{Problem, ProblemKind};
 use crate::transaction::prepared::{SignedTransaction, UNSIGNED};
 
 /// The field name that an error response reports if a transaction's validity period is too long.
-pub(crate) const VALID_UNTIL: &str = "valid_until";
+pub(crate) const VALID_UNTIL_FIELD: &str = "valid_until";
 /// The resource type in the error for a transaction whose signatures do not satisfy a signing policy.
-const AUTHORIZATION: &str = "authorization";
+const AUTHORIZATION_RESOURCE: &str = "authorization";
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Outcome {
     /// Creates the unknown outcome of a transaction whose signatures do not satisfy a signing policy, but that can
     /// still be signed again.
     pub(crate) fn unauthorised(token: Unresolved, message: String) -> Self {
-        let resource = Some((AUTHORIZATION.to_owned(), token.transaction().to_string()));
+        let resource = Some((AUTHORIZATION_RESOURCE.to_owned(), token.transaction().to_string()));
         Self::Unknown { token, problem: Problem { resource, ..Problem::new(ProblemKind::OutcomeUnknown, message) } }
     }
 
@@ -80,7 +80,9 @@ impl Outcome {
                     Rejection::SignatureInvalid { .. } | Rejection::GroupMemberRejected { code: 126, .. }
                 )
             }
-            Self::Unknown { problem, .. } => problem.resource.as_ref().is_some_and(|(kind, _)| kind == AUTHORIZATION),
+            Self::Unknown { problem, .. } => {
+                problem.resource.as_ref().is_some_and(|(kind, _)| kind == AUTHORIZATION_RESOURCE)
+            }
             Self::Committed { .. } | Self::Rejected { .. } | Self::Refused { .. } => false,
         }
     }
@@ -127,7 +129,7 @@ impl Outcome {
     /// accepts them once their expiry is near enough.
     #[must_use]
     pub fn is_valid_for_too_long(&self) -> bool {
-        matches!(self, Self::Refused { problem } if problem.violations.iter().any(|violation| violation.field == VALID_UNTIL))
+        matches!(self, Self::Refused { problem } if problem.violations.iter().any(|violation| violation.field == VALID_UNTIL_FIELD))
     }
 
     /// Returns whether the log records the transaction as rejected with `HeadUnknown`. A recorded rejection is final,

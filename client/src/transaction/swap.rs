@@ -32,7 +32,7 @@ pub use fault::SwapFault;
 
 /// The maximum number of change positions that a party accepts when it verifies an acceptance without its original
 /// offer. Strategies request fewer.
-const PIECES_MAX: usize = 128;
+const CHANGE_POSITIONS_MAX: usize = 128;
 
 /// One party's contribution to a swap: its funds and references.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -237,8 +237,8 @@ impl SwapAcceptance {
         let grants = movements.references.iter().map(|grant| (grant.origin, grant.contract));
         let funds = inputs.chain(grants).filter(|(_, contract)| contract.holder() == party).collect();
         let created = movements.outputs.iter().filter(|output| output.holder() == party);
-        let mut pieces: Vec<_> = created.filter_map(Contract::value).take(PIECES_MAX + 1).collect();
-        if pieces.len() > PIECES_MAX || pieces.iter().any(|(_, quantity)| !quantity.is_positive()) {
+        let mut pieces: Vec<_> = created.filter_map(Contract::value).take(CHANGE_POSITIONS_MAX + 1).collect();
+        if pieces.len() > CHANGE_POSITIONS_MAX || pieces.iter().any(|(_, quantity)| !quantity.is_positive()) {
             // allow only one position per asset, so that neither dust nor a debt can be added
             pieces.clear();
         }

@@ -12,7 +12,7 @@ use std::fmt;
 
 use checker::attestation::ProofStatistics;
 use checker::collect::{Collected, TestimonyFault};
-use checker::signatures::{Screened, screen};
+use checker::signatures::{PrecheckedBatch, screen};
 use checker::{Attestation, Chunk, Finding, Frontier, Replay};
 use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
@@ -222,13 +222,13 @@ pub struct Replayed {
 /// If the record is not the result of a serial execution, or has an invalid signature.
 #[expect(clippy::missing_panics_doc, reason = "one record has one result")]
 pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
-    replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, Undo::Never)
+    replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, RollbackMode::Never)
         .map(|(replayed, _)| replayed)
 }
 
 /// Whether a refuted batch must leave the replay state unchanged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Undo {
+enum RollbackMode {
     /// A refuted batch may leave some of its chunks applied to the replay.
     Never,
     /// A refuted batch leaves the replay unchanged. This requires collecting the evidence of a large batch twice.
@@ -239,9 +239,9 @@ enum Undo {
 /// head the replay confirmed.
 fn replay_screened(
     record: &BatchRecord,
-    screened: Result<Screened, TestimonyFault>,
+    screened: Result<PrecheckedBatch, TestimonyFault>,
     replay: &mut Replay,
-    undo: Undo,
+    undo: RollbackMode,
 ) -> Result<(Replayed, u64), AuditFault> {
     let batch = record.head.batch;
     let screened = screened.map_err(|source| AuditFault::Record { batch, source })?;
@@ -250,7 +250,7 @@ fn replay_screened(
     }
     let before = *replay.frontier();
     let is_split = record.records.len() > checker::collect::CHUNK_TRANSACTIONS_MAX;
-    let whole = (undo == Undo::OnFault && is_split).then(|| screened.clone().whole(replay));
+    let whole = (undo == RollbackMode::OnFault && is_split).then(|| screened.clone().whole(replay));
     let chunks = screened.collected(replay);
     for chunk in whole.as_ref().unwrap_or(&chunks) {
         replay.accept_collected(chunk).map_err(|finding| match replay.archive_fault() {

@@ -32,7 +32,7 @@ pub use history::{HeadComparison, HeadConflict, HeadConflictKind, UNCOMPARED_MAX
 pub use keys::{Fingerprint, FingerprintSyntax, LedgerKeys, TrustedProvers};
 pub use update::{Acceptance, Continuity, TrustUpdate};
 
-use history::Restore;
+use history::ApprovedRestore;
 use keys::RetiredKeys;
 
 /// The keys that a participant trusts for one ledger, and the heads that it has seen.
@@ -43,8 +43,8 @@ pub struct Trust {
     /// The retired node and prover keys, oldest first.
     retired: Vec<RetiredKeys>,
     /// The governor-signed changes applied so far, or `None` on a ledger without governors.
-    followed: Option<FollowedChanges>,
-    restores: Vec<Restore>,
+    followed: Option<AppliedChanges>,
+    restores: Vec<ApprovedRestore>,
     newest: SignedHead,
     /// Heads that were observed offline and are not yet proved consistent with the newest head, in order of
     /// observation.
@@ -56,7 +56,7 @@ pub struct Trust {
 
 /// The hashes of the governor-signed changes applied so far, and the settings from the latest change.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize)]
-struct FollowedChanges {
+struct AppliedChanges {
     hashes: Vec<Hash>,
     prepared_at: LogTime,
     /// The epoch that the last change began.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use checker::attestation::{Findings, ProofStatistics, Versions};
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Attestation, Replay, Statement, Verdict};
 
 use client::{
@@ -57,7 +57,7 @@ fn records_of(changes: impl IntoIterator<Item = ConfigurationChange>) -> Vec<Bat
 fn proofs(records: &[BatchRecord]) -> Vec<Findings> {
     let mut replay = Replay::genesis(cluster(), 0, 1);
     let findings = |record: &BatchRecord| {
-        let chunks = collect::chunks(&Testimony::of_record(record).unwrap(), &replay);
+        let chunks = collect::chunks(&BatchClaims::of_record(record).unwrap(), &replay);
         for chunk in &chunks {
             replay.accept(chunk).unwrap();
         }
@@ -88,15 +88,15 @@ fn chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
 #[derive(Debug, Clone, Copy)]
 enum EvidenceDelivery {
     /// The node sends every batch.
-    Whole,
+    Complete,
     /// The node sends this many batches per stream, and then the connection fails.
-    Breaks(usize),
+    BreaksAfter(usize),
     /// The node opens the stream but sends nothing.
-    Silent,
+    Stalls,
     /// The node reports that it has pruned the batches.
-    Denied,
+    ReportsPruned,
     /// The node omits the first requested batch.
-    Skips,
+    SkipsFirstBatch,
 }
 
 /// A mock node that serves preset batch records and attestations.
@@ -113,7 +113,7 @@ struct ScriptedNode {
 impl ScriptedNode {
     fn new(records: Vec<BatchRecord>, attestations: Vec<Attestation>) -> Self {
         let signed = records.last().unwrap().head.batch;
-        Self { records, attestations, signed, delivery: EvidenceDelivery::Whole, streams: AtomicUsize::new(0) }
+        Self { records, attestations, signed, delivery: EvidenceDelivery::Complete, streams: AtomicUsize::new(0) }
     }
 
     fn with_delivery(delivery: EvidenceDelivery) -> Arc<Self> {
@@ -158,13 +158,13 @@ impl LedgerApi for ScriptedNode {
         let messages = stream::iter(messages.collect::<Vec<_>>());
         let lost = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the connection was lost"));
         let evidence = match self.delivery {
-            EvidenceDelivery::Whole => messages.boxed(),
-            EvidenceDelivery::Breaks(batches) => messages.take(batches).chain(stream::once(ready(lost()))).boxed(),
-            EvidenceDelivery::Silent => pending().boxed(),
-            EvidenceDelivery::Denied => {
+            EvidenceDelivery::Complete => messages.boxed(),
+            EvidenceDelivery::BreaksAfter(batches) => messages.take(batches).chain(stream::once(ready(lost()))).boxed(),
+            EvidenceDelivery::Stalls => pending().boxed(),
+            EvidenceDelivery::ReportsPruned => {
                 return ready(Err(Problem::new(ProblemKind::PositionUnavailable, "forgotten"))).boxed();
             }
-            EvidenceDelivery::Skips => messages.skip(1).boxed(),
+            EvidenceDelivery::SkipsFirstBatch => messages.skip(1).boxed(),
         };
         ready(Ok(evidence)).boxed()
     }
@@ -224,9 +224,9 @@ impl LedgerApi for ScriptedNode {
 
 /// An entropy source that returns only zeros, so that clients start with their first node.
 #[derive(Debug)]
-struct Zeros;
+struct ZeroEntropy;
 
-impl Entropy for Zeros {
+impl Entropy for ZeroEntropy {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(0);
     }
@@ -237,7 +237,7 @@ async fn audit(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<Audit, Aud
 }
 
 async fn report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<AuditReport, AuditFault> {
-    let builder = Client::builder().entropy(Arc::new(Zeros));
+    let builder = Client::builder().entropy(Arc::new(ZeroEntropy));
     let builder = nodes.iter().fold(builder, |builder, node| {
         let node: Arc<dyn LedgerApi> = Arc::<ScriptedNode>::clone(node);
         builder.node(node)
@@ -263,16 +263,16 @@ fn problem(audited: Result<Audit, AuditFault>) -> ProblemKind {
 
 #[tokio::test(start_paused = true)]
 async fn an_audit_resumes_a_broken_stream_of_evidence() {
-    let node = ScriptedNode::with_delivery(EvidenceDelivery::Breaks(1));
+    let node = ScriptedNode::with_delivery(EvidenceDelivery::BreaksAfter(1));
     let found = audit(&[Arc::clone(&node)], &[]).await.unwrap();
     assert_eq!((found.batches, found.signed, node.streams()), (3, true, 3));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_audit_leaves_a_node_whose_evidence_stalls() {
-    for delivery in [EvidenceDelivery::Breaks(0), EvidenceDelivery::Silent] {
+    for delivery in [EvidenceDelivery::BreaksAfter(0), EvidenceDelivery::Stalls] {
         let (node, another) =
-            (ScriptedNode::with_delivery(delivery), ScriptedNode::with_delivery(EvidenceDelivery::Whole));
+            (ScriptedNode::with_delivery(delivery), ScriptedNode::with_delivery(EvidenceDelivery::Complete));
         let found = audit(&[Arc::clone(&node), Arc::clone(&another)], &[]).await.unwrap();
         assert_eq!((found.batches, node.streams(), another.streams()), (3, 1, 1));
     }
@@ -280,9 +280,10 @@ async fn an_audit_leaves_a_node_whose_evidence_stalls() {
 
 #[tokio::test(start_paused = true)]
 async fn an_audit_fails_if_all_nodes_stall() {
-    for (delivery, kind) in
-        [(EvidenceDelivery::Breaks(0), ProblemKind::OutcomeUnknown), (EvidenceDelivery::Silent, ProblemKind::Timeout)]
-    {
+    for (delivery, kind) in [
+        (EvidenceDelivery::BreaksAfter(0), ProblemKind::OutcomeUnknown),
+        (EvidenceDelivery::Stalls, ProblemKind::Timeout),
+    ] {
         let nodes = [ScriptedNode::with_delivery(delivery), ScriptedNode::with_delivery(delivery)];
         assert_eq!(problem(audit(&nodes, &[]).await), kind);
         assert!(nodes.iter().all(|node| (1..=2).contains(&node.streams())));
@@ -316,8 +317,8 @@ async fn attestations_that_match_the_replay_are_counted() {
 #[tokio::test(start_paused = true)]
 async fn an_audit_reports_invalid_attestations() {
     let inconclusive = || Verdict::Inconclusive("too hard".to_owned());
-    type Spoil<'a> = dyn Fn(&mut Vec<Findings>, &mut Vec<Attestation>) + 'a;
-    let cases: [(&str, u64, &Spoil<'_>); 5] = [
+    type Corruption<'a> = dyn Fn(&mut Vec<Findings>, &mut Vec<Attestation>) + 'a;
+    let cases: [(&str, u64, &Corruption<'_>); 5] = [
         ("attestation 3 does not hold: it covers different evidence for batch 3", 3, &|findings, signed| {
             findings[2].statement.evidence[0] = Hash::from_bytes([9; 32]);
             *signed = chain(findings.clone(), 1);
@@ -389,11 +390,11 @@ fn liars(report: &AuditReport) -> Vec<(&str, u64)> {
 
 #[tokio::test(start_paused = true)]
 async fn no_first_node_shortens_or_stops_an_audit() {
-    let honest = || ScriptedNode::with_delivery(EvidenceDelivery::Whole);
+    let honest = || ScriptedNode::with_delivery(EvidenceDelivery::Complete);
     let boasting = ScriptedNode { signed: 3, ..ScriptedNode::new(records(9), Vec::new()) };
     for first in [
-        ScriptedNode::with_delivery(EvidenceDelivery::Denied),
-        ScriptedNode::with_delivery(EvidenceDelivery::Skips),
+        ScriptedNode::with_delivery(EvidenceDelivery::ReportsPruned),
+        ScriptedNode::with_delivery(EvidenceDelivery::SkipsFirstBatch),
         Arc::new(ScriptedNode::new(records(1), Vec::new())),
         Arc::new(boasting),
         Arc::new(ScriptedNode { signed: 1, ..ScriptedNode::new(records(3), Vec::new()) }),

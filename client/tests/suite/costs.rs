@@ -70,7 +70,7 @@ impl LedgerApi for MeteredNode {
     }
 }
 
-struct Venue {
+struct CostFixture {
     local: LocalLedger,
     node: Arc<MeteredNode>,
     ledger: Ledger,
@@ -101,7 +101,7 @@ fn message(step: SwapStep) -> Vec<u8> {
     message
 }
 
-impl Venue {
+impl CostFixture {
     /// Creates a ledger with two funded parties that have completed one swap.
     async fn open() -> Self {
         let local = LocalLedger::new("costs");
@@ -155,7 +155,7 @@ impl Venue {
 
 #[tokio::test(start_paused = true)]
 async fn a_swap_takes_one_commit_and_two_round_trips() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     for number in 0..5 {
         let cost = venue.cost(venue.swap(&format!("S-{number}"))).await;
         assert_eq!((cost.transactions, cost.round_trips), (1, 2), "swap {number}: {cost:?}");
@@ -164,7 +164,7 @@ async fn a_swap_takes_one_commit_and_two_round_trips() {
 
 #[tokio::test(start_paused = true)]
 async fn open_swaps_beyond_the_shards_block_neither_each_other_nor_a_payment() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     let references = Vec::from_iter((0..20).map(|number| format!("S-{number}")));
     let acceptances = futures::future::join_all(references.iter().map(|it| venue.countersigned(it))).await;
     assert_eq!(venue.cost(venue.pay_each(&venue.alice, &[&venue.bob])).await.round_trips, 1);
@@ -176,7 +176,7 @@ async fn open_swaps_beyond_the_shards_block_neither_each_other_nor_a_payment() {
 
 #[tokio::test(start_paused = true)]
 async fn a_countersignature_under_a_reference_of_another_process_cannot_settle() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     let other = venue.ledger.account(key(2)).await.unwrap();
     other.pay("S", venue.alice.party(), venue.usd.amount("1").unwrap()).await.unwrap();
     venue.local.clock().advance(Duration::from_secs(1));
@@ -190,7 +190,7 @@ async fn a_countersignature_under_a_reference_of_another_process_cannot_settle()
 
 #[tokio::test(start_paused = true)]
 async fn a_proposal_and_its_acceptance_take_three_round_trips() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     let trade = async {
         venue.alice.propose("T", &venue.purchase).await.unwrap();
         venue.bob.accept("T", &venue.sale).await.unwrap();
@@ -201,7 +201,7 @@ async fn a_proposal_and_its_acceptance_take_three_round_trips() {
 
 #[tokio::test(start_paused = true)]
 async fn repeats_after_a_crash_log_no_more_than_the_payments_did() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     let receivers = vec![&venue.bob; 2_000];
     let original = venue.cost(venue.pay_each(&venue.alice, &receivers)).await;
     let ledger = connect(&venue.local, &venue.node).await;
@@ -215,7 +215,7 @@ async fn repeats_after_a_crash_log_no_more_than_the_payments_did() {
 
 #[tokio::test(start_paused = true)]
 async fn neither_a_balance_nor_an_idle_account_reads_outputs() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     assert_eq!(venue.cost(venue.bob.balance(&venue.usd)).await.requests, ["get_balances"]);
     let idle = venue.cost(sleep(Duration::from_secs(600))).await;
     assert!(!idle.requests.contains(&"list_holdings"), "{idle:?}");
@@ -223,7 +223,7 @@ async fn neither_a_balance_nor_an_idle_account_reads_outputs() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_share_their_lookups() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     let (ledger, id) = (connect(&venue.local, &venue.node).await, venue.usd.id().to_string());
     let read = |_| async {
         futures::try_join!(ledger.asset(&id), venue.alice.lookup("first"), venue.alice.balance(&venue.usd)).unwrap()
@@ -234,7 +234,7 @@ async fn concurrent_calls_share_their_lookups() {
 
 #[tokio::test(start_paused = true)]
 async fn one_subscription_serves_ten_thousand_accounts() {
-    let venue = Venue::open().await;
+    let venue = CostFixture::open().await;
     let customers = try_join_all((10..10_010).map(|number| venue.ledger.account(key(number)))).await.unwrap();
     venue.pay_each(&venue.alice, &Vec::from_iter(&customers)).await;
     let mut events = venue.ledger.events(&customers, None).unwrap().until(venue.ledger.cursor().await.unwrap());

@@ -9,7 +9,7 @@ use client::{Client, Outcome, Submitter, SubmitterOptions};
 
 use crate::support::{ClientFixture, key, quantity};
 
-const SHORT: Duration = Duration::from_secs(10);
+const SHORT_VALIDITY: Duration = Duration::from_secs(10);
 
 async fn validity_ms(client: &Client) -> u64 {
     client.context().await.unwrap().valid_until.unix_millis() - client.now().unix_millis()
@@ -18,7 +18,7 @@ async fn validity_ms(client: &Client) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn the_payment_of_an_account_that_meets_a_shorter_limit_happens_once() {
     let fixture = ClientFixture::funded().await;
-    fixture.ledger.limit_validity(SHORT);
+    fixture.ledger.limit_validity(SHORT_VALIDITY);
     let size = fixture.ledger.size();
     let paid = fixture.alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(7)).await.unwrap();
     assert!(paid.is_committed(), "{paid:?}");
@@ -32,7 +32,7 @@ async fn the_payment_of_a_strategy_that_meets_a_shorter_limit_happens_once() {
         let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(2))));
         let options = StrategyOptions { retries_max: 0, co_signer, ..StrategyOptions::default() };
         let strategy = open(&fixture.client, key(2), &config.parse().unwrap(), &options).await.unwrap();
-        fixture.ledger.limit_validity(SHORT);
+        fixture.ledger.limit_validity(SHORT_VALIDITY);
         let payment = Request::pay(fixture.alice.party(), fixture.bob.party(), fixture.asset("USD"), quantity(7), 0);
         let settled = strategy.settle(payment).await.unwrap();
         fixture.bob.wallet().wait_until_batch(&fixture.client, settled.batch).await.unwrap();
@@ -46,7 +46,7 @@ async fn a_refusal_teaches_the_shorter_limit_and_time_the_longer_one() {
     let submitter = Submitter::start(&fixture.client, SubmitterOptions::default());
     let mut issue = fixture.client.begin().await.unwrap();
     issue.issue(fixture.asset("USD"), fixture.bob.party(), quantity(1));
-    fixture.ledger.limit_validity(SHORT);
+    fixture.ledger.limit_validity(SHORT_VALIDITY);
     let signed = |issue: &client::TransactionBuilder| issue.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
     assert!(submitter.submit(signed(&issue)).await.is_valid_for_too_long());
     assert_eq!(validity_ms(&fixture.client).await, 5_000);
@@ -64,7 +64,7 @@ async fn a_transaction_that_may_be_under_way_is_not_built_again() {
     let node = ledger.node();
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
     let fixture = ClientFixture::with(ledger, client).await;
-    fixture.ledger.limit_validity(SHORT);
+    fixture.ledger.limit_validity(SHORT_VALIDITY);
     node.plan([Mishap::LoseRequest]);
     let outcome = fixture.bank.issue("USD".parse().unwrap(), fixture.bob.party(), quantity(1)).await.unwrap();
     assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");

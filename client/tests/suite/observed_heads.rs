@@ -19,11 +19,11 @@ use proto::wire;
 
 use crate::support::{key, quantity, reason, symbol};
 
-type Response<T> = BoxFuture<'static, Result<T, Problem>>;
+type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
 /// An endpoint that counts requests for heads. Its update streams are silent, so that they do not refresh the client's head.
 #[derive(Debug)]
-struct Endpoint(Mutex<EndpointState>);
+struct CountingEndpoint(Mutex<EndpointState>);
 
 #[derive(Debug)]
 struct EndpointState {
@@ -33,7 +33,7 @@ struct EndpointState {
     reported_head: Option<Bytes>,
 }
 
-impl Endpoint {
+impl CountingEndpoint {
     fn of(ledger: &LocalLedger) -> Arc<Self> {
         Arc::new(Self(Mutex::new(EndpointState { node: ledger.node(), head_requests: 0, reported_head: None })))
     }
@@ -45,13 +45,13 @@ impl Endpoint {
 
 macro_rules! forward {
     ($($name:ident($request:ident) -> $response:ident;)+) => {$(
-        fn $name(&self, request: wire::$request) -> Response<wire::$response> {
+        fn $name(&self, request: wire::$request) -> ResponseFuture<wire::$response> {
             self.state().node.$name(request)
         }
     )+};
 }
 
-impl LedgerApi for Endpoint {
+impl LedgerApi for CountingEndpoint {
     forward! {
         get_transaction(GetTransactionRequest) -> TransactionStatus;
         get_receipt(GetReceiptRequest) -> GetReceiptResponse;
@@ -61,29 +61,29 @@ impl LedgerApi for Endpoint {
         get_cluster(GetClusterRequest) -> ClusterInfo;
     }
 
-    fn submit(&self, request: wire::SubmitRequest) -> Response<wire::SubmitResponse> {
+    fn submit(&self, request: wire::SubmitRequest) -> ResponseFuture<wire::SubmitResponse> {
         let reported = self.state().reported_head.clone();
         let response = self.state().node.submit(request);
         response.map_ok(|it| wire::SubmitResponse { seen_head: reported.unwrap_or(it.seen_head), ..it }).boxed()
     }
 
-    fn submit_batches(&self) -> Response<BatchStream> {
+    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
         self.state().node.submit_batches()
     }
 
-    fn get_head(&self, request: wire::GetHeadRequest) -> Response<wire::GetHeadResponse> {
+    fn get_head(&self, request: wire::GetHeadRequest) -> ResponseFuture<wire::GetHeadResponse> {
         self.state().head_requests += 1;
         self.state().node.get_head(request)
     }
 
-    fn watch_updates(&self, _: wire::WatchUpdatesRequest) -> Response<UpdateStream> {
+    fn watch_updates(&self, _: wire::WatchUpdatesRequest) -> ResponseFuture<UpdateStream> {
         ready(Ok(stream::pending().boxed())).boxed()
     }
 }
 
-fn cluster<const N: usize>() -> (LocalLedger, [Arc<Endpoint>; N], Client) {
+fn cluster<const N: usize>() -> (LocalLedger, [Arc<CountingEndpoint>; N], Client) {
     let ledger = LocalLedger::new("heads");
-    let endpoints = [(); N].map(|()| Endpoint::of(&ledger));
+    let endpoints = [(); N].map(|()| CountingEndpoint::of(&ledger));
     let builder = endpoints.iter().fold(ledger.client_builder(), |builder, endpoint| builder.node(endpoint.clone()));
     let client = builder.sign_observed_head(true).prefer_leader(false).connect().unwrap();
     (ledger, endpoints, client)

@@ -18,7 +18,8 @@ use ledger::{Contract, SettlementReference, TransactionId};
 use crate::support::{ClientFixture, key, quantity};
 
 /// The strategies that select their input positions in the client.
-const SELECTING: [&str; 7] = ["naive", "serial", "batching:5", "per-position", "shards:4:5", "p99:4:5", "split"];
+const INPUT_SELECTING_STRATEGIES: [&str; 7] =
+    ["naive", "serial", "batching:5", "per-position", "shards:4:5", "p99:4:5", "split"];
 
 fn reference(text: &str) -> SettlementReference {
     text.parse().unwrap()

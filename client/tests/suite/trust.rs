@@ -9,7 +9,7 @@ use ledger::governance::Quorum;
 use ledger::{Head, SignedHead};
 
 use super::support::ClientFixture;
-use scripted::{NAME, ScriptedLedger, client_of};
+use scripted::{LEDGER_NAME, ScriptedLedger, client_of};
 
 fn accepting(keys: Option<Fingerprint>, history: bool) -> Acceptance {
     let mut acceptance = Acceptance::default();
@@ -67,13 +67,13 @@ async fn a_fingerprint_is_read_as_people_write_it_and_differs_with_every_key() {
 
 #[tokio::test(start_paused = true)]
 async fn an_earlier_fingerprint_does_only_if_governors_have_signed_every_change_since() {
-    let mut ledger = ScriptedLedger::new(NAME, 0);
+    let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
     let ungoverned = trust_of(&ledger).await.fingerprint();
     ledger.replace_governors();
     let governed = trust_of(&ledger).await.fingerprint();
     ledger.replace_governors();
     assert_eq!(Trust::fetch(&ledger.client(), Some(governed)).await.unwrap(), trust_of(&ledger).await);
-    for (node, expected) in [(&ledger, ungoverned), (&ScriptedLedger::new(NAME, 500), governed)] {
+    for (node, expected) in [(&ledger, ungoverned), (&ScriptedLedger::new(LEDGER_NAME, 500), governed)] {
         let refused = Trust::fetch(&node.client(), Some(expected)).await;
         assert!(matches!(refused, Err(TrustFault::OtherFingerprint { .. })), "{refused:?}");
     }
@@ -81,7 +81,7 @@ async fn an_earlier_fingerprint_does_only_if_governors_have_signed_every_change_
 
 #[tokio::test(start_paused = true)]
 async fn keys_that_no_governor_has_signed_are_named_and_need_their_fingerprint() {
-    let mut ledger = ScriptedLedger::new(NAME, 0);
+    let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
     let (mut trust, old) = (trust_of(&ledger).await, ledger.clone());
     let replace_all: fn(&mut ScriptedLedger) = |it| {
         it.settings.voters = (0..3).map(|_| it.new_node()).collect();
@@ -104,7 +104,7 @@ async fn keys_that_no_governor_has_signed_are_named_and_need_their_fingerprint()
 
 #[tokio::test(start_paused = true)]
 async fn a_service_may_go_on_with_its_old_keys_while_they_sign() {
-    let mut ledger = ScriptedLedger::new(NAME, 0);
+    let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
     let (mut trust, mut acceptance) = (trust_of(&ledger).await, Acceptance::default());
     let before = trust.fingerprint();
     acceptance.old_keys = true;
@@ -112,7 +112,7 @@ async fn a_service_may_go_on_with_its_old_keys_while_they_sign() {
     let update = trust.update(&ledger.client(), acceptance).await.unwrap();
     assert!(update.warnings[0].contains("first governors"), "{update:?}");
     assert_eq!((trust.fingerprint(), trust.newest().head), (before, ledger.head().head));
-    let refused = trust.update(&ScriptedLedger::new(NAME, 500).client(), acceptance).await;
+    let refused = trust.update(&ScriptedLedger::new(LEDGER_NAME, 500).client(), acceptance).await;
     assert!(matches!(refused, Err(TrustFault::Unapproved { .. })), "{refused:?}");
 }
 

@@ -103,7 +103,7 @@ pub type OpenArchive = fn(&Path, Option<&Path>) -> io::Result<Arc<dyn Archive>>;
 
 /// A replay's handle to its archive. After the archive's first failure, lookup results are no longer trusted.
 #[derive(Debug, Clone)]
-pub(crate) struct ArchiveLink {
+pub(crate) struct ArchiveHandle {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) recent_rows: usize,
     /// The number of rows that stayed in memory when facts were last moved to the archive.
@@ -113,7 +113,7 @@ pub(crate) struct ArchiveLink {
     pub(crate) fault: OnceLock<String>,
 }
 
-impl ArchiveLink {
+impl ArchiveHandle {
     /// Returns the value of `result`. On an error, records the failure and returns `None`.
     pub(crate) fn checked<T>(&self, result: io::Result<T>) -> Option<T> {
         result.map_err(|fault| self.fault.get_or_init(|| format!("the replay's archive failed: {fault}"))).ok()

@@ -24,7 +24,7 @@ pub const ATTESTATION_VERSION: u16 = 1;
 /// memory.
 pub const BATCHES_MAX: usize = 1_024;
 /// The first version of the checker that verifies the signatures of transactions.
-const SIGNATURES_SINCE: u16 = 2;
+const FIRST_VERSION_VERIFYING_SIGNATURES: u16 = 2;
 
 /// The batches and evidence that an attestation covers. Two provers that checked the same evidence produce the same
 /// statement.
@@ -265,7 +265,7 @@ impl Attestation {
     /// not cover earlier batches, and can be trusted only after [`Self::verify_signature`] has succeeded.
     #[must_use]
     pub const fn covers_signatures(&self) -> bool {
-        self.findings.verdict.is_proved() && self.findings.versions.checker >= SIGNATURES_SINCE
+        self.findings.verdict.is_proved() && self.findings.versions.checker >= FIRST_VERSION_VERIFYING_SIGNATURES
     }
 
     /// Checks the format and the signature, and that the prover is trusted. Does not check whether the verdict is

@@ -14,13 +14,13 @@ use crate::frontier::Frontier;
 use crate::replay::Replay;
 use crate::state::{Snapshot, SnapshotFault};
 
-pub use stream::{MemoryCopy, read, write};
+pub use stream::{InMemoryCheckpoint, read, write};
 
-const DOMAIN: &[u8; 16] = b"seriatim replay.";
+const HASH_DOMAIN: &[u8; 16] = b"seriatim replay.";
 
 /// The saved state of a replay at a batch boundary.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct ReplayCopy {
+pub struct ReplayCheckpoint {
     cluster: ClusterId,
     group: u16,
     snapshot: Snapshot,
@@ -49,7 +49,7 @@ pub enum CopyFault {
     Contradictory(#[from] SnapshotFault),
 }
 
-impl ReplayCopy {
+impl ReplayCheckpoint {
     /// Takes a checkpoint of a replay. Returns `None` if the replay is in the middle of a batch or has archived part of
     /// its history.
     #[must_use]
@@ -74,7 +74,7 @@ impl ReplayCopy {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let content = canonical_bytes(self);
-        [tagged_hash(DOMAIN, &[&content]).as_slice(), &content].concat()
+        [tagged_hash(HASH_DOMAIN, &[&content]).as_slice(), &content].concat()
     }
 
     /// Decodes a checkpoint, loading all of it into memory.
@@ -97,7 +97,7 @@ impl ReplayCopy {
     /// The inverse of [`Self::to_bytes`].
     fn decode(bytes: &[u8]) -> Result<Self, CopyFault> {
         let (check, content) = bytes.split_first_chunk::<32>().ok_or(CopyFault::Damaged)?;
-        if tagged_hash(DOMAIN, &[content]) != *check {
+        if tagged_hash(HASH_DOMAIN, &[content]) != *check {
             return Err(CopyFault::Damaged);
         }
         borsh::from_slice(content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))

@@ -20,7 +20,7 @@ use ledger::{
 use crate::commands;
 use crate::evidence::{Chunk, Entry, Fate, Touched};
 use crate::frontier::{Frontier, Standing};
-use crate::hashing::{NameHashing, NameMap};
+use crate::hashing::{IdMap, NameHashing};
 use crate::policies::PolicyCollector;
 use crate::precomputed::Precomputed;
 use crate::replay::Replay;
@@ -30,7 +30,7 @@ pub use crate::collected::Collected;
 
 /// A node's claims about one transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Line {
+pub struct TransactionClaims {
     /// The transaction's outcome.
     pub record: OutcomeRecord,
     /// The transaction, decoded from the bytes in the log.
@@ -46,11 +46,11 @@ pub struct Line {
 
 /// A node's claims about one batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Testimony {
+pub struct BatchClaims {
     /// The head after the batch.
     pub head: Head,
     /// The claims about each of the batch's transactions, in log order.
-    pub lines: Vec<Line>,
+    pub lines: Vec<TransactionClaims>,
     /// All members of each atomic group that was submitted in the batch.
     pub groups: Vec<Vec<TransactionId>>,
     /// The configuration change, if the batch is a configuration change rather than a bundle.
@@ -71,7 +71,7 @@ pub enum TestimonyFault {
     Consumed,
 }
 
-impl Testimony {
+impl BatchClaims {
     /// Extracts the claims from a node's batch record. Batch records contain no response times, so `responded` is
     /// `None`.
     ///
@@ -93,7 +93,7 @@ impl Testimony {
             let received = received.ok_or(TestimonyFault::Member(record_of_line.sequence))?;
             let record = record_of_line.clone();
             let (created_at, chosen) = consumed(&record, &received, &mut creators, &mut commands)?;
-            lines.push(Line { record, received, responded: None, created_at, chosen });
+            lines.push(TransactionClaims { record, received, responded: None, created_at, chosen });
         }
         if creators.next().is_some() || commands.next().is_some() {
             return Err(TestimonyFault::Consumed);
@@ -148,40 +148,40 @@ pub const CHUNK_TRANSACTIONS_MAX: usize = 200;
 
 /// Builds the evidence chunks of a batch, which must be the next batch that `replay` expects.
 #[must_use]
-pub fn chunks(testimony: &Testimony, replay: &Replay) -> Vec<Chunk> {
+pub fn chunks(testimony: &BatchClaims, replay: &Replay) -> Vec<Chunk> {
     chunks_of(testimony, replay, CHUNK_TRANSACTIONS_MAX)
 }
 
 /// Builds the evidence chunks of a batch like [`chunks`], with `transactions_max` as the chunk size limit.
 #[must_use]
-pub fn chunks_of(testimony: &Testimony, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
+pub fn chunks_of(testimony: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
     let collected = collected_of(testimony.clone(), &[], replay, transactions_max);
     collected.into_iter().map(|collected| collected.chunk).collect()
 }
 
 /// Builds the evidence chunks of a batch like [`chunks`], in the form that [`Replay::accept_collected`] takes.
 #[must_use]
-pub fn collected(testimony: Testimony, replay: &Replay) -> Vec<Collected> {
+pub fn collected(testimony: BatchClaims, replay: &Replay) -> Vec<Collected> {
     collected_of(testimony, &[], replay, CHUNK_TRANSACTIONS_MAX)
 }
 
 /// Builds the evidence chunks of a batch. `precomputed` is either empty or has one item per transaction.
 pub(crate) fn collected_of(
-    testimony: Testimony,
+    testimony: BatchClaims,
     precomputed: &[Precomputed],
     replay: &Replay,
     transactions_max: usize,
 ) -> Vec<Collected> {
     let ranges = ranges(&testimony.lines, transactions_max);
     let last = ranges.len().saturating_sub(1);
-    let Testimony { head, lines, groups, change } = testimony;
+    let BatchClaims { head, lines, groups, change } = testimony;
     let mut collector = Collector {
         head,
         groups,
         change,
         state: replay.state(),
         identity: replay.identity(),
-        fates: NameMap::default(),
+        fates: IdMap::default(),
         frontier: *replay.frontier(),
         log: replay.log().clone(),
     };
@@ -202,7 +202,7 @@ pub(crate) fn collected_of(
 
 /// Splits a batch's transactions into one index range per chunk. An atomic group is never split, even if its chunk then
 /// exceeds the maximum.
-fn ranges(lines: &[Line], transactions_max: usize) -> Vec<Range<usize>> {
+fn ranges(lines: &[TransactionClaims], transactions_max: usize) -> Vec<Range<usize>> {
     let chunks = lines.len().div_ceil(transactions_max.max(1)).max(1);
     let target = lines.len().div_ceil(chunks).max(1);
     let mut ranges: Vec<Range<usize>> = Vec::with_capacity(chunks);
@@ -226,7 +226,7 @@ struct Collector<'a> {
     state: &'a ReplayState,
     identity: (ledger::ClusterId, u16),
     /// The states of outputs that follow from the outcomes in earlier chunks.
-    fates: NameMap<OutputId, Fate>,
+    fates: IdMap<OutputId, Fate>,
     frontier: Frontier,
     log: merkle::MerkleFrontier,
 }
@@ -241,17 +241,18 @@ struct CollectedSlots {
 }
 
 /// The list of outputs that a chunk touches, while the chunk is being built.
-struct Listing {
+struct TouchedOutputs {
     touched: Vec<Touched>,
-    by_id: NameMap<OutputId, usize>,
+    by_id: IdMap<OutputId, usize>,
 }
 
 impl Collector<'_> {
-    fn chunk(&mut self, lines: Vec<Line>, precomputed: &[Precomputed], ends_batch: bool) -> Chunk {
+    fn chunk(&mut self, lines: Vec<TransactionClaims>, precomputed: &[Precomputed], ends_batch: bool) -> Chunk {
         let head = self.head;
         let (before, log) = (self.frontier, self.log.clone());
         let log_time = lines.first().map_or(head.log_time, |line| line.record.log_time);
-        let mut listing = Listing::with_capacity(lines.iter().map(count_outputs).fold(0_usize, usize::saturating_add));
+        let mut listing =
+            TouchedOutputs::with_capacity(lines.iter().map(count_outputs).fold(0_usize, usize::saturating_add));
         let mut known = self.state.look_up_all(lines.iter().flat_map(named)).into_iter();
         let barred = self.barred(&lines);
         let mut created = precomputed.iter().map(|it| it.created.as_slice());
@@ -277,14 +278,14 @@ impl Collector<'_> {
 
     fn entry(
         &self,
-        line: Line,
+        line: TransactionClaims,
         created_ids: &[OutputId],
-        listing: &mut Listing,
+        listing: &mut TouchedOutputs,
         known: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> Entry {
         let CollectedSlots { named, inputs, created } = self.slots(&line, created_ids, listing, known);
         let observations = observations(&line, inputs, named.len());
-        let Line { record, received, responded, .. } = line;
+        let TransactionClaims { record, received, responded, .. } = line;
         if record.outcome.is_committed() {
             let by = record.transaction;
             named.iter().take(inputs).for_each(|slot| listing.set(*slot, Fate::Spent { by }));
@@ -307,9 +308,9 @@ impl Collector<'_> {
     /// and reference, in order.
     fn slots(
         &self,
-        line: &Line,
+        line: &TransactionClaims,
         created_ids: &[OutputId],
-        listing: &mut Listing,
+        listing: &mut TouchedOutputs,
         known: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> CollectedSlots {
         let id = line.record.transaction;
@@ -344,7 +345,7 @@ impl Collector<'_> {
         slots
     }
 
-    fn advance(&mut self, entries: &[Entry], listing: &Listing, log_time: LogTime, head: Option<Head>) {
+    fn advance(&mut self, entries: &[Entry], listing: &TouchedOutputs, log_time: LogTime, head: Option<Head>) {
         entries.iter().for_each(|entry| self.log.append(entry.leaf(log_time)));
         let invoked = entries.iter().map(|entry| entry.invoked).max();
         let real_time = invoked.map_or(self.frontier.real_time, |invoked| invoked.max(self.frontier.real_time));
@@ -373,7 +374,7 @@ impl Collector<'_> {
     }
 
     /// Records this chunk's effects for the batch's next chunk. Returns the UTXO set digest after the chunk.
-    fn carry_over(&mut self, listing: &Listing) -> UnspentDigest {
+    fn carry_over(&mut self, listing: &TouchedOutputs) -> UnspentDigest {
         let mut unspent = self.frontier.unspent;
         for output in &listing.touched {
             self.fates.insert(output.id, output.after);
@@ -387,7 +388,7 @@ impl Collector<'_> {
     }
 
     /// Returns the full member list of each atomic group that is only partly sequenced among these transactions.
-    fn barred(&self, lines: &[Line]) -> Vec<Vec<TransactionId>> {
+    fn barred(&self, lines: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
         if self.groups.is_empty() {
             return Vec::new();
         }
@@ -404,7 +405,7 @@ impl Collector<'_> {
 
 /// Returns the observations that the node's claims imply: the log positions that created the consumed outputs, and the
 /// evidence of rejections.
-fn observations(line: &Line, inputs: usize, named: usize) -> Vec<Option<Fate>> {
+fn observations(line: &TransactionClaims, inputs: usize, named: usize) -> Vec<Option<Fate>> {
     let observation = |position: usize| match &line.record.outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, winner, .. }) if usize::from(*input) == position => {
             Some(Fate::Spent { by: *winner })
@@ -420,9 +421,9 @@ fn observations(line: &Line, inputs: usize, named: usize) -> Vec<Option<Fate>> {
     (0..named).map(observation).collect()
 }
 
-impl Listing {
+impl TouchedOutputs {
     fn with_capacity(outputs: usize) -> Self {
-        let by_id = NameMap::with_capacity_and_hasher(outputs, NameHashing::default());
+        let by_id = IdMap::with_capacity_and_hasher(outputs, NameHashing::default());
         Self { touched: Vec::with_capacity(outputs), by_id }
     }
 
@@ -456,7 +457,7 @@ impl Listing {
 }
 
 /// Returns the inputs and then the reference inputs that a transaction declares explicitly. A command has none.
-fn named(line: &Line) -> impl Iterator<Item = (&Origin, &Contract)> {
+fn named(line: &TransactionClaims) -> impl Iterator<Item = (&Origin, &Contract)> {
     let movements = match &line.received.transaction().body.intent {
         Intent::Movements(movements) => Some(movements),
         Intent::Command(_) => None,
@@ -468,7 +469,7 @@ fn named(line: &Line) -> impl Iterator<Item = (&Origin, &Contract)> {
 }
 
 /// Returns the number of inputs, reference inputs and outputs that a transaction declares explicitly.
-fn count_outputs(line: &Line) -> usize {
+fn count_outputs(line: &TransactionClaims) -> usize {
     let created = match &line.received.transaction().body.intent {
         Intent::Movements(movements) => movements.outputs.len(),
         Intent::Command(_) => 0,

@@ -11,7 +11,7 @@ use crate::counts::{check_count, to_u16};
 
 /// A position that a command can consume, or has consumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldPosition {
     /// The output's id. Commands select their inputs in ascending id order.
     pub id: OutputId,
     /// The output's origin.
@@ -68,9 +68,9 @@ pub(crate) fn judge(command: &Command, signers: &[Party], limits: &Limits) -> Re
 pub fn choose(
     command: &Command,
     limits: &Limits,
-    next: impl Fn(&(Party, AssetType), Option<OutputId>) -> Option<Held>,
-) -> Result<Vec<Held>, Rejection> {
-    let mut chosen: Vec<Held> = Vec::new();
+    next: impl Fn(&(Party, AssetType), Option<OutputId>) -> Option<HeldPosition>,
+) -> Result<Vec<HeldPosition>, Rejection> {
+    let mut chosen: Vec<HeldPosition> = Vec::new();
     for ((party, asset), need) in needs(command)? {
         let mut missing = need;
         let mut last = None;

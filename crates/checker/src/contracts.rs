@@ -5,8 +5,8 @@ use std::hash::Hash;
 
 use ledger::{Allocation, AssetType, Contract, Grant, LogTime, Party, Position, Quantity, TermsId};
 
-use crate::hashing::{NameHashing, NameMap};
-use crate::segments::Segments;
+use crate::hashing::{IdMap, NameHashing};
+use crate::segments::SegmentedVec;
 
 /// A handle to a stored contract: its kind, and its index among the contracts of that kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,14 +181,14 @@ impl Contracts {
 /// Assigns compact numbers to values (parties or assets). A value is retained as long as a contract refers to it.
 #[derive(Debug, Clone)]
 struct Interner<T> {
-    numbers: NameMap<T, u32>,
+    numbers: IdMap<T, u32>,
     /// Each interned value, with its reference count.
     names: Slab<(T, u32)>,
 }
 
 impl<T: Copy + Eq + Hash> Interner<T> {
     fn new(seed: u64) -> Self {
-        Self { numbers: NameMap::with_hasher(NameHashing::with_seed(seed)), names: Slab::default() }
+        Self { numbers: IdMap::with_hasher(NameHashing::with_seed(seed)), names: Slab::default() }
     }
 
     /// Returns the value's number, and increments its reference count.
@@ -218,13 +218,13 @@ impl<T: Copy + Eq + Hash> Interner<T> {
 /// A list that reuses the slots of removed values.
 #[derive(Debug, Clone)]
 struct Slab<T> {
-    slots: Segments<T>,
+    slots: SegmentedVec<T>,
     free: Vec<u32>,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { slots: Segments::default(), free: Vec::new() }
+        Self { slots: SegmentedVec::default(), free: Vec::new() }
     }
 }
 

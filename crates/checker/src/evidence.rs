@@ -18,7 +18,7 @@ use ledger::{
 };
 
 use crate::frontier::Frontier;
-use crate::hashing::{NameHashing, NameMap};
+use crate::hashing::{IdMap, NameHashing};
 
 /// The status of an output at a given log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, BorshSerialize, BorshDeserialize)]
@@ -213,10 +213,10 @@ impl Chunk {
 #[derive(Debug)]
 pub struct TouchedIndex<'a> {
     touched: &'a [Touched],
-    by_origin: NameMap<Origin, usize>,
+    by_origin: IdMap<Origin, usize>,
     /// Additional outputs that claim an origin that is already in `by_origin`. At most one output per origin can really
     /// exist.
-    others: NameMap<(Origin, &'a Contract), usize>,
+    others: IdMap<(Origin, &'a Contract), usize>,
     /// The index after the most recently found output. Outputs are sorted by first mention, so the next lookup usually
     /// hits this index.
     next: Cell<usize>,
@@ -228,8 +228,8 @@ impl<'a> TouchedIndex<'a> {
     /// # Errors
     /// If an output is listed twice: the position of the second entry.
     pub fn of(touched: &'a [Touched]) -> Result<Self, usize> {
-        let mut by_origin = NameMap::with_capacity_and_hasher(touched.len(), NameHashing::default());
-        let (mut others, mut other_ids) = (NameMap::default(), NameMap::default());
+        let mut by_origin = IdMap::with_capacity_and_hasher(touched.len(), NameHashing::default());
+        let (mut others, mut other_ids) = (IdMap::default(), IdMap::default());
         for (position, output) in touched.iter().enumerate() {
             let first = *by_origin.entry(output.origin).or_insert(position);
             if first == position {

@@ -8,4 +8,4 @@ use std::collections::HashMap;
 pub(crate) use foldhash::fast::FixedState as NameHashing;
 
 /// A hash map with a fast, seedable hasher, for keys that are identifiers.
-pub(crate) type NameMap<K, V> = HashMap<K, V, NameHashing>;
+pub(crate) type IdMap<K, V> = HashMap<K, V, NameHashing>;

@@ -43,7 +43,7 @@ pub mod checkpoint;
 pub mod attestation;
 
 pub use attestation::{Attestation, Statement};
-pub use checkpoint::{CopyFault, ReplayCopy};
+pub use checkpoint::{CopyFault, ReplayCheckpoint};
 pub use evidence::{Chunk, Entry, Fate, Touched};
 pub use frontier::Frontier;
 pub use replay::Replay;

@@ -136,7 +136,7 @@ pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
         };
     };
     let time = BatchTime::of(chunk, evidence.clock_before_ms);
-    let mut pass = PolicyPass { evidence, time, changes: BTreeMap::new() };
+    let mut pass = PolicyChecker { evidence, time, changes: BTreeMap::new() };
     for entry in &chunk.entries {
         pass.check_signers(entry).and_then(|()| pass.check_change(entry)).map_err(|found| refute(entry, found))?;
     }
@@ -146,14 +146,14 @@ pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
     }
 }
 
-struct PolicyPass<'a> {
+struct PolicyChecker<'a> {
     evidence: &'a PolicyEvidence,
     time: BatchTime,
     /// The number of each party's changes that have been checked.
     changes: BTreeMap<Party, usize>,
 }
 
-impl<'a> PolicyPass<'a> {
+impl<'a> PolicyChecker<'a> {
     fn changes_of(&self, party: &Party) -> usize {
         self.changes.get(party).copied().unwrap_or_default()
     }

@@ -10,7 +10,7 @@ use crate::verdict::{Counterexample, Invariant};
 
 /// A transaction's log position, with its invocation and response stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamped {
+pub struct StampedTransaction {
     /// The transaction that these stamps belong to.
     pub id: TransactionId,
     /// The transaction's log position.
@@ -27,14 +27,17 @@ pub struct Stamped {
 /// # Errors
 /// Reports the first transaction that was sequenced before its invocation, or whose response preceded either its own
 /// sequencing or the invocation of a transaction that is earlier in the log.
-pub fn scan(before: Sequence, transactions: impl Iterator<Item = Stamped>) -> Result<Sequence, Box<Counterexample>> {
+pub fn scan(
+    before: Sequence,
+    transactions: impl Iterator<Item = StampedTransaction>,
+) -> Result<Sequence, Box<Counterexample>> {
     let mut latest = before;
-    let mut latest_by: Option<Stamped> = None;
+    let mut latest_by: Option<StampedTransaction> = None;
     for stamped in transactions {
         let wrong = |message: String| {
             Box::new(Counterexample::new(Invariant::RealTime, message).naming(stamped.id, Some(stamped.sequence)))
         };
-        let Stamped { sequence, invoked, responded, .. } = stamped;
+        let StampedTransaction { sequence, invoked, responded, .. } = stamped;
         if let Some(responded) = responded.filter(|responded| *responded < latest) {
             let message = format!(
                 "answered when {responded} transactions were applied, and ordered behind one that was invoked later, \
@@ -67,8 +70,8 @@ pub fn scan(before: Sequence, transactions: impl Iterator<Item = Stamped>) -> Re
 mod tests {
     use super::*;
 
-    fn stamped(sequence: u64, invoked: u64, responded: Option<u64>) -> Stamped {
-        Stamped {
+    fn stamped(sequence: u64, invoked: u64, responded: Option<u64>) -> StampedTransaction {
+        StampedTransaction {
             id: TransactionId::from_bytes([u8::try_from(sequence).expect("small"); 32]),
             sequence: Sequence::new(sequence),
             invoked: Sequence::new(invoked),

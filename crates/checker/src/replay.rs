@@ -18,19 +18,19 @@ use ledger::protocol::Protocol;
 use ledger::setting::Setting;
 use ledger::{ClusterId, Hash, Head, LogTime, Sequence, TermsId, TransactionId, merkle};
 
-use crate::archive::{Archive, ArchiveLink};
+use crate::archive::{Archive, ArchiveHandle};
 use crate::collected::Collected;
 use crate::evidence::{Chunk, Entry, Fate};
 use crate::frontier::{Frontier, Standing};
-use crate::hashing::{NameHashing, NameMap};
+use crate::hashing::{IdMap, NameHashing};
 use crate::policies::{self, ReplayedPolicies};
-use crate::realtime::{self, Stamped};
+use crate::realtime::{self, StampedTransaction};
 use crate::retention::ReplayedHistory;
-use crate::state::{History, Located, OutputKnowledge, ReplayState, Snapshot, SnapshotFault};
+use crate::state::{HistoryCoverage, LocatedOutput, OutputStatus, ReplayState, Snapshot, SnapshotFault};
 use crate::verdict::{Counterexample, Finding, Invariant};
 use crate::{governed, rules, signatures};
 
-use executor::Pass;
+use executor::ChunkExecutor;
 
 /// The result for a chunk that was accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Replay {
     #[must_use]
     pub fn genesis(cluster: ClusterId, group: u16, seed: u64) -> Self {
         let frontier = Frontier::genesis();
-        let mut state = ReplayState::new(History::Whole, seed);
+        let mut state = ReplayState::new(HistoryCoverage::Complete, seed);
         state.record_root(frontier.next, frontier.log_root, frontier.batch);
         let (log, kept, batch) =
             (merkle::MerkleFrontier::new(), ReplayedHistory::default(), OpenBatch::at(frontier.next));
@@ -129,7 +129,7 @@ impl Replay {
 
     pub(crate) fn linked(mut self, archive: Arc<dyn Archive>, recent_rows: usize, has_facts: bool) -> Self {
         self.state.archive =
-            Some(ArchiveLink { archive, recent_rows, live_rows: 0, moves: has_facts.into(), fault: OnceLock::new() });
+            Some(ArchiveHandle { archive, recent_rows, live_rows: 0, moves: has_facts.into(), fault: OnceLock::new() });
         self
     }
 
@@ -267,7 +267,7 @@ impl Replay {
         if chunk.entries.iter().any(executor::is_command) {
             self.state.collect_holdings();
         }
-        let (unspent, settled) = Pass::over(chunk, &self.state)?.run()?;
+        let (unspent, settled) = ChunkExecutor::over(chunk, &self.state)?.run()?;
         let log = log_after.cloned().unwrap_or_else(|| {
             let mut log = self.log.clone();
             chunk.entries.iter().for_each(|entry| log.append(entry.leaf(chunk.log_time)));
@@ -281,13 +281,13 @@ impl Replay {
         }
         self.check_archive()?;
         self.advance_past(chunk, &located, &settled, (log, after));
-        Ok(Accepted { after, conditional: self.state.history() == History::Claimed })
+        Ok(Accepted { after, conditional: self.state.history() == HistoryCoverage::Claimed })
     }
 
     fn advance_past(
         &mut self,
         chunk: &Chunk,
-        located: &[Located],
+        located: &[LocatedOutput],
         settled: &BTreeMap<TermsId, TransactionId>,
         (log, after): (merkle::MerkleFrontier, Frontier),
     ) {
@@ -358,10 +358,10 @@ impl Replay {
 
     /// Checks that log positions have no gaps and that no transaction is sequenced twice. Returns each transaction's
     /// log position.
-    fn check_order(&self, chunk: &Chunk) -> Result<NameMap<TransactionId, Sequence>, Finding> {
+    fn check_order(&self, chunk: &Chunk) -> Result<IdMap<TransactionId, Sequence>, Finding> {
         let mut expected = self.frontier.next;
-        let mut seen: NameMap<TransactionId, Sequence> =
-            NameMap::with_capacity_and_hasher(chunk.entries.len(), NameHashing::default());
+        let mut seen: IdMap<TransactionId, Sequence> =
+            IdMap::with_capacity_and_hasher(chunk.entries.len(), NameHashing::default());
         for entry in &chunk.entries {
             let wrong = |message: String| {
                 Counterexample::new(Invariant::Order, message).naming(entry.id(), Some(entry.sequence))
@@ -404,7 +404,7 @@ impl Replay {
 
     fn check_policies(&self, chunk: &Chunk) -> Result<(), Finding> {
         match (self.policies(), &chunk.policies) {
-            _ if self.state.history() == History::Claimed => {}
+            _ if self.state.history() == HistoryCoverage::Claimed => {}
             (Some(known), Some(claimed)) => known.check_prior(claimed)?,
             (None, None) => {}
             (Some(_), None) | (None, Some(_)) => {
@@ -419,8 +419,8 @@ impl Replay {
     fn check_prior_states(
         &self,
         chunk: &Chunk,
-        located: &[Located],
-        placed: &NameMap<TransactionId, Sequence>,
+        located: &[LocatedOutput],
+        placed: &IdMap<TransactionId, Sequence>,
         ids_are_trusted: bool,
     ) -> Result<(), Finding> {
         for (output, located) in chunk.touched.iter().zip(located) {
@@ -429,23 +429,23 @@ impl Replay {
                 with_involved_transactions(counterexample, chunk, output)
             };
             let known = match (self.state.history(), self.state.known(output, located, ids_are_trusted)) {
-                (_, OutputKnowledge::Misnamed) => {
+                (_, OutputStatus::WrongId) => {
                     let message = "an output is listed under a name that is not its own".to_owned();
                     return Err(wrong(Invariant::Completeness, message).into());
                 }
-                (History::Claimed, _) => continue,
+                (HistoryCoverage::Claimed, _) => continue,
                 // A transaction that is sequenced in this chunk cannot have created outputs before the chunk.
-                (_, OutputKnowledge::Unknown | OutputKnowledge::Fate(Fate::Absent))
+                (_, OutputStatus::Unknown | OutputStatus::Fate(Fate::Absent))
                     if placed.contains_key(&output.origin.transaction) =>
                 {
                     Fate::Absent
                 }
-                (_, OutputKnowledge::Fate(Fate::Absent)) => self.state.archived_fate(&output.origin, output.id),
-                (History::Whole | History::SinceSnapshot, OutputKnowledge::Unknown) => {
+                (_, OutputStatus::Fate(Fate::Absent)) => self.state.archived_fate(&output.origin, output.id),
+                (HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot, OutputStatus::Unknown) => {
                     let message = format!("output {} may have existed before the snapshot", output.id);
                     return Err(Finding::Inconclusive(message));
                 }
-                (History::Whole | History::SinceSnapshot, OutputKnowledge::Fate(known)) => known,
+                (HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot, OutputStatus::Fate(known)) => known,
             };
             if known != output.before {
                 let message = format!("before the chunk the output is claimed {:?}, and is {known:?}", output.before);
@@ -457,7 +457,7 @@ impl Replay {
 
     fn check_observed_root(&self, entry: &Entry) -> Result<(), Finding> {
         let Some(seen) = entry.received.transaction().body.seen_head else { return Ok(()) };
-        if self.state.history() == History::Claimed {
+        if self.state.history() == HistoryCoverage::Claimed {
             return Ok(());
         }
         let Ok(root) = self.state.root_at(seen.size) else {
@@ -540,7 +540,7 @@ impl Replay {
 
     fn check_authority(&self, chunk: &Chunk, change: &ConfigurationChange) -> Result<(), Finding> {
         // The governors are known only from earlier history, which a replay from a claimed state does not have.
-        if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == History::Claimed {
+        if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == HistoryCoverage::Claimed {
             return Ok(());
         }
         let checked = governed::check_change(chunk, change, self.kept.governed());
@@ -555,13 +555,14 @@ impl Replay {
 
     fn allows(&self, setting: Setting) -> bool {
         let is_too_short = matches!(setting, Setting::KeepReferences(Some(keep_ms)) if keep_ms < KEEP_HISTORY_MS_MIN);
-        !is_too_short && (self.state.protocol() >= setting.protocol() || self.state.history() == History::Claimed)
+        !is_too_short
+            && (self.state.protocol() >= setting.protocol() || self.state.history() == HistoryCoverage::Claimed)
     }
 }
 
-fn stamped(entry: &Entry) -> Stamped {
+fn stamped(entry: &Entry) -> StampedTransaction {
     let Entry { sequence, invoked, responded, .. } = entry;
-    Stamped { id: entry.id(), sequence: *sequence, invoked: *invoked, responded: *responded }
+    StampedTransaction { id: entry.id(), sequence: *sequence, invoked: *invoked, responded: *responded }
 }
 
 /// Adds to the counterexample every transaction of the chunk that touches `output`.

@@ -19,9 +19,9 @@ use ledger::setting::Setting;
 use ledger::{Limits, LogTime, Sequence};
 
 /// The number of intervals into which candidate pruning boundaries divide the retention period.
-const STEPS: u64 = 32;
+const RETENTION_STEPS: u64 = 32;
 /// The maximum number of candidate pruning boundaries that are tracked.
-const MARKS_MAX: usize = 256;
+const BOUNDARIES_MAX: usize = 256;
 /// A gap between two pruning boundaries counts as a leap in log time if it exceeds both one hour and two retention
 /// steps.
 const HOUR_MS: u64 = 3_600_000;
@@ -40,8 +40,8 @@ struct BatchBoundary {
 /// The extent of the history that the ledger retains, as derived by a replay.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplayedHistory {
-    history: Window,
-    references: Option<References>,
+    history: RetentionWindow,
+    references: Option<ReferenceRetention>,
     /// The settings that the governors signed most recently. They are stored here because the snapshot format has no
     /// other field for them.
     governed: Option<GovernedSettings>,
@@ -49,7 +49,7 @@ pub struct ReplayedHistory {
 
 /// The suffix of the log that is retained under one retention period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct Window {
+struct RetentionWindow {
     keep_ms: Option<u64>,
     beginning: Option<BatchBoundary>,
     /// The batch boundaries to which the start of the window can later advance, oldest first.
@@ -59,9 +59,9 @@ struct Window {
 
 /// The retention state of notes and settled terms, used from protocol 7.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-struct References {
+struct ReferenceRetention {
     first: Sequence,
-    period: Window,
+    period: RetentionWindow,
 }
 
 impl ReplayedHistory {
@@ -120,7 +120,7 @@ impl ReplayedHistory {
     ) {
         self.remember_under(protocol);
         self.history.pass(protocol, batch, expired_by);
-        if let Some(References { first, period }) = &mut self.references {
+        if let Some(ReferenceRetention { first, period }) = &mut self.references {
             period.pass(protocol, batch, LogTime::ZERO);
             if period.keep_ms.is_some() {
                 *first = period.first().min(self.history.first()).max(*first);
@@ -145,7 +145,7 @@ impl ReplayedHistory {
     /// Starts retaining references separately from history, once the protocol is 7 or later.
     fn remember_under(&mut self, protocol: Protocol) {
         if protocol >= Protocol::REFERENCES && self.references.is_none() {
-            self.references = Some(References { first: self.first(), period: Window::default() });
+            self.references = Some(ReferenceRetention { first: self.first(), period: RetentionWindow::default() });
         }
     }
 }
@@ -174,11 +174,14 @@ impl BorshDeserialize for ReplayedHistory {
             let governed = has_governors.then(|| GovernedSettings::deserialize_reader(reader)).transpose()?;
             return Ok(Self { history, references: Some(references), governed });
         }
-        Ok(Self { history: Window::deserialize_reader(&mut [first].as_slice().chain(reader))?, ..Self::default() })
+        Ok(Self {
+            history: RetentionWindow::deserialize_reader(&mut [first].as_slice().chain(reader))?,
+            ..Self::default()
+        })
     }
 }
 
-impl Window {
+impl RetentionWindow {
     fn first(&self) -> Sequence {
         self.beginning.map(|mark| mark.next).unwrap_or_default()
     }
@@ -193,9 +196,9 @@ impl Window {
     }
 
     fn forget(&mut self, protocol: Protocol, here: BatchBoundary, keep_ms: u64) {
-        let step = keep_ms.checked_div(STEPS).unwrap_or_default();
+        let step = keep_ms.checked_div(RETENTION_STEPS).unwrap_or_default();
         let is_due = self.marks.last().is_none_or(|last| last.log_time.plus_millis(step) <= here.log_time);
-        if is_due && self.marks.len() < MARKS_MAX {
+        if is_due && self.marks.len() < BOUNDARIES_MAX {
             self.marks.push(here);
         }
         let is_past = |mark: &&BatchBoundary| {
@@ -241,8 +244,10 @@ mod tests {
         for (keep_ms, protocol) in [10_000, 5 * HOUR_MS, 720 * HOUR_MS].into_iter().flat_map(|keep_ms| {
             [Protocol::NOTES, Protocol::LEAPS_PRUNE_NOTHING].map(|protocol| (Some(keep_ms), protocol))
         }) {
-            let mut replayed =
-                ReplayedHistory { history: Window { keep_ms, ..Window::default() }, ..ReplayedHistory::default() };
+            let mut replayed = ReplayedHistory {
+                history: RetentionWindow { keep_ms, ..RetentionWindow::default() },
+                ..ReplayedHistory::default()
+            };
             let mut kept = ledger::history::KeptHistory::default();
             let mut time = LogTime::ZERO;
             for batch in 1..3_000_u64 {

@@ -30,17 +30,17 @@ pub struct RuleContext<'a> {
 }
 
 /// Up to this many inputs and references, finding duplicates by comparing all pairs is cheaper than building a set.
-const PAIRWISE_MAX: usize = 8;
+const PAIRWISE_COMPARISON_INPUTS_MAX: usize = 8;
 
 /// The result of checking a rule. The error says why the transaction must not be in the log.
-type Judgement = Result<(), Rejection>;
+type RuleResult = Result<(), Rejection>;
 
 /// Checks whether a transaction may be in the log. Covers its validity period and every stateless rule, except
 /// signatures and the completeness of its atomic group.
 ///
 /// # Errors
 /// A rule that the transaction breaks.
-pub fn judge(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judgement {
+pub fn judge(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     judge_admission(received, context)?;
     match &received.transaction().body.intent {
         Intent::Movements(movements) => {
@@ -56,7 +56,7 @@ pub fn judge(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judge
 ///
 /// # Errors
 /// A rule that the transaction breaks.
-pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judgement {
+pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     let (body, limits) = (&received.transaction().body, context.limits);
     if received.encoded_bytes() > limits.transaction_bytes_max {
         let (bytes, bytes_max) = (to_u64(received.encoded_bytes()), to_u64(limits.transaction_bytes_max));
@@ -85,7 +85,7 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
 }
 
 /// Checks the rules that depend on the ledger's identity, settings or log time.
-pub(crate) fn judge_context(received: &ReceivedTransaction, context: &RuleContext<'_>) -> Judgement {
+pub(crate) fn judge_context(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     let (body, limits) = (&received.transaction().body, context.limits);
     if body.cluster != context.cluster {
         return Err(Rejection::WrongCluster {});
@@ -106,7 +106,7 @@ pub fn signatures_hold(received: &ReceivedTransaction) -> bool {
     signatures::hold([received])
 }
 
-fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> Judgement {
+fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> RuleResult {
     let Movements { inputs, references, outputs, supply, terms } = movements;
     check_count(Counted::Inputs, inputs.len(), limits.inputs_max)?;
     check_count(Counted::References, references.len(), limits.references_max)?;
@@ -141,12 +141,12 @@ fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], lim
     check_amounts_due(movements, notes, &revealed, &signs)
 }
 
-fn check_no_duplicates(movements: &Movements) -> Judgement {
+fn check_no_duplicates(movements: &Movements) -> RuleResult {
     let named = || {
         let inputs = movements.inputs.iter().map(|input| (&input.origin, &input.contract));
         inputs.chain(movements.references.iter().map(|reference| (&reference.origin, &reference.contract)))
     };
-    let repeated = if named().count() <= PAIRWISE_MAX {
+    let repeated = if named().count() <= PAIRWISE_COMPARISON_INPUTS_MAX {
         named().enumerate().find(|(position, (origin, _))| named().take(*position).any(|(other, _)| other == *origin))
     } else {
         let mut seen = BTreeSet::new();
@@ -158,7 +158,7 @@ fn check_no_duplicates(movements: &Movements) -> Judgement {
     }
 }
 
-fn judge_input(input: &Input, index: u16, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> Judgement {
+fn judge_input(input: &Input, index: u16, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
     let needed = match (&input.contract, input.unlock) {
         (Contract::Position(held), Unlock::Owner) => Some(held.owner),
         (Contract::Grant(grant), Unlock::Owner) => Some(grant.asset.issuer),
@@ -185,7 +185,7 @@ fn judge_input(input: &Input, index: u16, revealed: &TermsById<'_>, signs: &dyn 
     require_signature(needed, signs, Part::Input, index)
 }
 
-fn judge_output(output: &Contract, index: u16, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> Judgement {
+fn judge_output(output: &Contract, index: u16, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
     let out_of_range = Rejection::QuantityOutOfRange { part: Part::Output, index };
     match output {
         Contract::Position(held) if held.quantity == Quantity::ZERO => Err(out_of_range),
@@ -200,7 +200,7 @@ fn judge_output(output: &Contract, index: u16, revealed: &TermsById<'_>, signs: 
     }
 }
 
-fn judge_supply(movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> Judgement {
+fn judge_supply(movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
     let mut last: Option<AssetType> = None;
     for (position, change) in movements.supply.iter().enumerate() {
         let index = to_u16(position);
@@ -213,7 +213,7 @@ fn judge_supply(movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> Judgem
     Ok(())
 }
 
-fn require_signature(party: Option<Party>, signs: &dyn Fn(&Party) -> bool, part: Part, index: u16) -> Judgement {
+fn require_signature(party: Option<Party>, signs: &dyn Fn(&Party) -> bool, part: Part, index: u16) -> RuleResult {
     match party {
         Some(party) if !signs(&party) => Err(Rejection::MissingSigner { party, part, index }),
         Some(_) | None => Ok(()),
@@ -266,7 +266,7 @@ impl<'a> TermsById<'a> {
     }
 
     /// Checks that proposed terms have an allocation among the outputs, and rejected ones among the inputs.
-    fn check_all_used(&self, movements: &Movements) -> Judgement {
+    fn check_all_used(&self, movements: &Movements) -> RuleResult {
         if self.by_id.is_empty() {
             return Ok(());
         }
@@ -282,7 +282,7 @@ impl<'a> TermsById<'a> {
     }
 
     /// Checks that each settled leg is paid by one allocation, or by a payer that signs.
-    fn check_legs_funded(&self, movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> Judgement {
+    fn check_legs_funded(&self, movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
         let mut funded = BTreeSet::new();
         let settling = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
         for locked in settling.filter_map(|input| allocation(&input.contract)) {
@@ -304,7 +304,7 @@ fn check_amounts_due(
     notes: &[Note],
     revealed: &TermsById<'_>,
     signs: &dyn Fn(&Party) -> bool,
-) -> Judgement {
+) -> RuleResult {
     let settled = revealed.settled().map(|(_, _, leg)| (leg.receiver, leg.asset, leg.quantity));
     let returned = movements.inputs.iter().filter(|input| input.unlock != Unlock::Settle);
     let returned = returned.filter_map(|input| allocation(&input.contract));
@@ -344,7 +344,7 @@ fn totals(flows: impl Iterator<Item = (Party, AssetType, Quantity)>) -> BTreeMap
 ///
 /// # Errors
 /// The two sides differ for an asset, or a sum does not fit in 128 bits.
-pub fn conserves(movements: &Movements) -> Judgement {
+pub fn conserves(movements: &Movements) -> RuleResult {
     // few transactions move more than two assets, so searching a list is faster than a map
     let mut flows: Vec<(AssetType, Quantity, Quantity)> = Vec::with_capacity(2);
     let supply = movements.supply.iter().map(|change| (change.asset, change.quantity));
@@ -377,7 +377,7 @@ fn flow_of(flows: &mut Vec<(AssetType, Quantity, Quantity)>, asset: AssetType) -
 ///
 /// # Errors
 /// If a grant is missing.
-pub fn keeps_constraints(movements: &Movements) -> Judgement {
+pub fn keeps_constraints(movements: &Movements) -> RuleResult {
     let mut negative = movements.outputs.iter().enumerate().filter_map(|(position, output)| match output {
         Contract::Position(held) if held.quantity.is_negative() => Some((position, held)),
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,

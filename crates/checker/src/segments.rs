@@ -1,40 +1,40 @@
 //! A list that grows in fixed-size segments. Existing elements never move, so growth never copies them.
 
 /// The number of elements in each segment.
-const PIECE: usize = 4_096;
+const SEGMENT_LENGTH: usize = 4_096;
 
 /// An append-only list, stored in fixed-size segments.
 #[derive(Debug, Clone)]
-pub(crate) struct Segments<T> {
+pub(crate) struct SegmentedVec<T> {
     /// Every segment except the last is full.
     pieces: Vec<Vec<T>>,
 }
 
-impl<T> Default for Segments<T> {
+impl<T> Default for SegmentedVec<T> {
     fn default() -> Self {
         Self { pieces: Vec::new() }
     }
 }
 
-impl<T> Segments<T> {
+impl<T> SegmentedVec<T> {
     pub(crate) fn len(&self) -> usize {
-        let last = self.pieces.last().map_or(PIECE, Vec::len);
-        self.pieces.len().saturating_mul(PIECE).saturating_add(last).saturating_sub(PIECE)
+        let last = self.pieces.last().map_or(SEGMENT_LENGTH, Vec::len);
+        self.pieces.len().saturating_mul(SEGMENT_LENGTH).saturating_add(last).saturating_sub(SEGMENT_LENGTH)
     }
 
     pub(crate) fn get(&self, place: usize) -> Option<&T> {
-        self.pieces.get(place / PIECE)?.get(place % PIECE)
+        self.pieces.get(place / SEGMENT_LENGTH)?.get(place % SEGMENT_LENGTH)
     }
 
     pub(crate) fn get_mut(&mut self, place: usize) -> Option<&mut T> {
-        self.pieces.get_mut(place / PIECE)?.get_mut(place % PIECE)
+        self.pieces.get_mut(place / SEGMENT_LENGTH)?.get_mut(place % SEGMENT_LENGTH)
     }
 
     pub(crate) fn push(&mut self, element: T) {
         match self.pieces.last_mut() {
-            Some(piece) if piece.len() < PIECE => piece.push(element),
+            Some(piece) if piece.len() < SEGMENT_LENGTH => piece.push(element),
             Some(_) | None => {
-                let mut piece = Vec::with_capacity(PIECE);
+                let mut piece = Vec::with_capacity(SEGMENT_LENGTH);
                 piece.push(element);
                 self.pieces.push(piece);
             }
@@ -57,15 +57,15 @@ mod tests {
 
     #[test]
     fn elements_are_found_across_pieces() {
-        let mut list = Segments::default();
+        let mut list = SegmentedVec::default();
         assert_eq!((list.len(), list.get(0)), (0, None));
-        let count = PIECE * 2 + 3;
+        let count = SEGMENT_LENGTH * 2 + 3;
         (0..count).for_each(|element| list.push(element));
         assert_eq!(list.len(), count);
         assert!(list.iter().copied().eq(0..count));
-        assert!(list.range(PIECE - 2..PIECE + 2).copied().eq(PIECE - 2..PIECE + 2));
+        assert!(list.range(SEGMENT_LENGTH - 2..SEGMENT_LENGTH + 2).copied().eq(SEGMENT_LENGTH - 2..SEGMENT_LENGTH + 2));
         assert!(list.range(count - 1..count + 5).copied().eq(count - 1..count));
-        *list.get_mut(PIECE).expect("it is there") = 7;
-        assert_eq!((list.get(PIECE), list.get(count)), (Some(&7), None));
+        *list.get_mut(SEGMENT_LENGTH).expect("it is there") = 7;
+        assert_eq!((list.get(SEGMENT_LENGTH), list.get(count)), (Some(&7), None));
     }
 }

@@ -11,7 +11,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Intent, Party, Sequence};
 
 use crate::archive::FactKey;
-use crate::collect::{self, Collected, Testimony, TestimonyFault};
+use crate::collect::{self, BatchClaims, Collected, TestimonyFault};
 use crate::counts::to_u64;
 use crate::policies;
 use crate::precomputed::Precomputed;
@@ -19,35 +19,35 @@ use crate::replay::Replay;
 use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// The maximum number of signatures in one batch verification. Larger batches save almost no time and use more memory.
-const CLAIMS_MAX: usize = 4_096;
+const BATCH_SIGNATURES_MAX: usize = 4_096;
 
 /// A batch's claims together with the result of verifying their signatures, so that a replay need not verify them
 /// again. No stateful check has been run.
 #[derive(Debug, Clone)]
-pub struct Screened {
-    testimony: Testimony,
+pub struct PrecheckedBatch {
+    testimony: BatchClaims,
     precomputed: Vec<Precomputed>,
     verified: Result<u64, Box<Counterexample>>,
 }
 
 /// Decodes batch records, and batch-verifies the signatures of all their transactions, including rejected transactions.
-pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Result<Screened, TestimonyFault>> {
-    let testimonies: Vec<_> = records.into_iter().map(Testimony::of_record).collect();
+pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Result<PrecheckedBatch, TestimonyFault>> {
+    let testimonies: Vec<_> = records.into_iter().map(BatchClaims::of_record).collect();
     let all_are_valid = hold(testimonies.iter().flatten().flat_map(placed).map(|(_, received)| received));
-    let screened = |testimony: Testimony| {
+    let screened = |testimony: BatchClaims| {
         let checked = if all_are_valid { Ok(()) } else { check(placed(&testimony)) };
         let count = placed(&testimony).map(|(_, received)| received.signature_count()).sum();
         let precomputed = placed(&testimony).map(|(_, received)| Precomputed::of(received)).collect();
-        Screened { verified: checked.map(|()| to_u64(count)), testimony, precomputed }
+        PrecheckedBatch { verified: checked.map(|()| to_u64(count)), testimony, precomputed }
     };
     testimonies.into_iter().map(|testimony| testimony.map(screened)).collect()
 }
 
-impl Screened {
+impl PrecheckedBatch {
     /// Assumes that the signatures are valid without verifying them. Use it only for a batch that was checked earlier
     /// and is replayed just to rebuild state, without a new verdict.
     #[must_use]
-    pub const fn judged_before(testimony: Testimony) -> Self {
+    pub const fn judged_before(testimony: BatchClaims) -> Self {
         Self { testimony, precomputed: Vec::new(), verified: Ok(0) }
     }
 
@@ -139,14 +139,14 @@ pub(crate) fn hold<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransa
             return false;
         }
         for_each_claim(received, |_, claim| pending.push(claim));
-        if pending.len() >= CLAIMS_MAX && !KeyClaim::all_hold(pending.drain(..)) {
+        if pending.len() >= BATCH_SIGNATURES_MAX && !KeyClaim::all_hold(pending.drain(..)) {
             return false;
         }
     }
     KeyClaim::all_hold(pending)
 }
 
-fn placed(testimony: &Testimony) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
+fn placed(testimony: &BatchClaims) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
     testimony.lines.iter().map(|line| (line.record.sequence, &line.received))
 }
 

@@ -13,23 +13,23 @@ use ledger::digest::UnspentDigest;
 use ledger::protocol::Protocol;
 use ledger::{AssetType, Contract, Hash, Intent, Origin, OutputId, Party, Sequence, TermsId, TransactionId, merkle};
 
-use crate::archive::{ArchiveLink, Fact, FactKey};
-use crate::commands::Held;
+use crate::archive::{ArchiveHandle, Fact, FactKey};
+use crate::commands::HeldPosition;
 use crate::contracts::{ContractSlot, Contracts};
 use crate::evidence::{Chunk, Fate, Touched};
 use crate::frontier::Frontier;
-use crate::hashing::{NameHashing, NameMap};
+use crate::hashing::{IdMap, NameHashing};
 use crate::policies::ReplayedPolicies;
 use crate::retention::ReplayedHistory;
-use crate::segments::Segments;
+use crate::segments::SegmentedVec;
 
 pub use snapshot::{Snapshot, SnapshotFault};
 
 /// How much of the ledger's history a replay has available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum History {
+pub enum HistoryCoverage {
     /// The complete history is available, so an output or transaction that is not found never existed.
-    Whole,
+    Complete,
     /// Only the history since a snapshot is available, so an output or transaction that is not found may predate the
     /// snapshot.
     SinceSnapshot,
@@ -67,29 +67,29 @@ struct OutputRow {
 #[derive(Debug, Clone, Copy)]
 enum RowFate {
     /// The output has not been created.
-    Void,
+    NotCreated,
     /// The output predates the snapshot, and its state is unknown.
     Unknown,
     /// The output is unspent, and its contract is stored in this slot.
-    Live(ContractSlot),
+    Unspent(ContractSlot),
     /// The output was consumed by the transaction with this row index.
     Spent(u32),
 }
 
 /// The status of a touched output according to the replay's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OutputKnowledge {
+pub(crate) enum OutputStatus {
     /// The output is known to be unspent, spent or absent.
     Fate(Fate),
     /// The evidence lists the output with the wrong id.
-    Misnamed,
+    WrongId,
     /// The output may have existed before the snapshot.
     Unknown,
 }
 
 /// The result of looking up one of a chunk's touched outputs in the replay's state.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Located {
+pub(crate) struct LocatedOutput {
     creator: Option<TransactionRow>,
     place: Option<usize>,
     row: Option<OutputRow>,
@@ -103,10 +103,10 @@ pub(crate) struct Located {
 /// creating an output needs no lookup, and resolving an input needs no hash.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplayState {
-    history: History,
-    transactions: NameMap<TransactionId, TransactionRow>,
-    names: Segments<TransactionId>,
-    outputs: Segments<OutputRow>,
+    history: HistoryCoverage,
+    transactions: IdMap<TransactionId, TransactionRow>,
+    names: SegmentedVec<TransactionId>,
+    outputs: SegmentedVec<OutputRow>,
     contracts: Contracts,
     /// Log roots at the ends of batches, each with the last batch that ended there.
     roots: BTreeMap<Sequence, (Hash, u64)>,
@@ -124,7 +124,7 @@ pub(crate) struct ReplayState {
     /// The log size from which the Merkle root at the end of every batch is known.
     roots_from: Sequence,
     /// Settled terms, with the row of the transaction that settled them.
-    settled: NameMap<TermsId, u32>,
+    settled: IdMap<TermsId, u32>,
     /// The index of positions that commands select from. It is built when the first command is replayed, and maintained
     /// from then on.
     holdings: Option<PositionIndex>,
@@ -133,17 +133,17 @@ pub(crate) struct ReplayState {
     /// Empty before protocol 11. Policies are never pruned or archived.
     policies: ReplayedPolicies,
     /// The archive for older history. If `None`, all retained history stays in memory.
-    pub(crate) archive: Option<ArchiveLink>,
+    pub(crate) archive: Option<ArchiveHandle>,
 }
 
 impl ReplayState {
     /// Creates an empty state. The hash seed prevents clients from choosing ids that all fall into one hash bucket.
-    pub(crate) fn new(history: History, seed: u64) -> Self {
+    pub(crate) fn new(history: HistoryCoverage, seed: u64) -> Self {
         Self {
             history,
-            transactions: NameMap::with_hasher(NameHashing::with_seed(seed)),
-            names: Segments::default(),
-            outputs: Segments::default(),
+            transactions: IdMap::with_hasher(NameHashing::with_seed(seed)),
+            names: SegmentedVec::default(),
+            outputs: SegmentedVec::default(),
             contracts: Contracts::new(seed),
             roots: BTreeMap::new(),
             remembered_from: Sequence::default(),
@@ -152,7 +152,7 @@ impl ReplayState {
             batch_begins: Sequence::default(),
             rows_after_compaction: 0,
             roots_from: Sequence::default(),
-            settled: NameMap::with_hasher(NameHashing::with_seed(seed)),
+            settled: IdMap::with_hasher(NameHashing::with_seed(seed)),
             holdings: None,
             protocol: Protocol::FIRST,
             policies: ReplayedPolicies::default(),
@@ -161,7 +161,7 @@ impl ReplayState {
     }
 
     pub(crate) fn of_snapshot(snapshot: &Snapshot, seed: u64) -> Result<Self, SnapshotFault> {
-        let history = if snapshot.whole { History::Whole } else { History::SinceSnapshot };
+        let history = if snapshot.whole { HistoryCoverage::Complete } else { HistoryCoverage::SinceSnapshot };
         let mut state = Self { protocol: snapshot.protocol, ..Self::new(history, seed) };
         if snapshot.protocol >= Protocol::POLICIES && snapshot.frontier != Frontier::genesis() {
             state.policies = snapshot.policies.clone().ok_or(SnapshotFault::PoliciesMissing)?;
@@ -176,7 +176,7 @@ impl ReplayState {
             let count = counts.entry(origin.transaction).or_default();
             *count = (count.0.or(sequence), count.1.max(usize::from(origin.index).saturating_add(1)));
         }
-        let void = if snapshot.whole { RowFate::Void } else { RowFate::Unknown };
+        let void = if snapshot.whole { RowFate::NotCreated } else { RowFate::Unknown };
         for (id, (sequence, outputs)) in counts {
             state.add_row(id, sequence, outputs, void);
         }
@@ -184,7 +184,7 @@ impl ReplayState {
             let id = origin.output_id(contract);
             digest.insert(&id);
             let place = state.contracts.insert(contract);
-            state.fill(origin, OutputRow { id, fate: RowFate::Live(place) })?;
+            state.fill(origin, OutputRow { id, fate: RowFate::Unspent(place) })?;
         }
         if digest != snapshot.frontier.unspent {
             return Err(SnapshotFault::Digest);
@@ -208,7 +208,7 @@ impl ReplayState {
 
     /// Builds the initial state that a chunk claims, limited to the positions that the chunk's commands need.
     pub(crate) fn claimed_by(chunk: &Chunk) -> Self {
-        let mut state = Self::new(History::Claimed, 0);
+        let mut state = Self::new(HistoryCoverage::Claimed, 0);
         if chunk.entries.iter().any(|entry| matches!(entry.received.transaction().body.intent, Intent::Command(_))) {
             let mut holdings = PositionIndex::default();
             let live = chunk.touched.iter().filter(|output| output.before.is_live());
@@ -220,7 +220,7 @@ impl ReplayState {
 
     fn fill(&mut self, origin: &Origin, row: OutputRow) -> Result<(), SnapshotFault> {
         match self.output_mut(origin) {
-            Some(slot) if matches!(slot.fate, RowFate::Void | RowFate::Unknown) => {
+            Some(slot) if matches!(slot.fate, RowFate::NotCreated | RowFate::Unknown) => {
                 *slot = row;
                 Ok(())
             }
@@ -269,7 +269,7 @@ impl ReplayState {
         self.outputs.get_mut(place)
     }
 
-    pub(crate) const fn history(&self) -> History {
+    pub(crate) const fn history(&self) -> HistoryCoverage {
         self.history
     }
 
@@ -305,7 +305,7 @@ impl ReplayState {
     /// Returns whether transactions may carry notes. Always true for a claimed state, whose active protocol version is
     /// unknown.
     pub(crate) fn may_have_notes(&self) -> bool {
-        self.protocol >= Protocol::NOTES || self.history() == History::Claimed
+        self.protocol >= Protocol::NOTES || self.history() == HistoryCoverage::Claimed
     }
 
     /// The active protocol version.
@@ -355,7 +355,7 @@ impl ReplayState {
             sequenced: Vec::new(),
             roots: Vec::new(),
             kept,
-            whole: self.history == History::Whole,
+            whole: self.history == HistoryCoverage::Complete,
             protocol: self.protocol,
             settled: Vec::new(),
             policies: self.policies().cloned(),
@@ -365,7 +365,7 @@ impl ReplayState {
             let Some(row) = self.transactions.get(name) else { continue };
             for (index, output) in (0_u16..).zip(self.outputs.range(row.places())) {
                 let origin = Origin { transaction: *name, index };
-                if let RowFate::Live(place) = output.fate {
+                if let RowFate::Unspent(place) = output.fate {
                     let contract = self.contracts.get(place);
                     snapshot.live.extend(contract.zip(row.sequence).map(|(contract, at)| (origin, contract, at)));
                 }
@@ -377,8 +377,8 @@ impl ReplayState {
     pub(crate) fn live_contracts(&self) -> impl Iterator<Item = Contract> {
         let rows = self.names.iter().filter_map(|name| self.transactions.get(name));
         rows.flat_map(|row| self.outputs.range(row.places())).filter_map(|output| match output.fate {
-            RowFate::Live(place) => self.contracts.get(place),
-            RowFate::Void | RowFate::Unknown | RowFate::Spent(_) => None,
+            RowFate::Unspent(place) => self.contracts.get(place),
+            RowFate::NotCreated | RowFate::Unknown | RowFate::Spent(_) => None,
         })
     }
 
@@ -394,7 +394,7 @@ impl ReplayState {
 
     /// Looks up all touched outputs at once, in tight loops. The lookups miss the CPU caches, and tight loops let the
     /// misses overlap.
-    pub(crate) fn locate(&self, touched: &[Touched]) -> Vec<Located> {
+    pub(crate) fn locate(&self, touched: &[Touched]) -> Vec<LocatedOutput> {
         // most outputs of a transaction are listed one after another
         let mut last: Option<(TransactionId, Option<TransactionRow>)> = None;
         let locate = |output: &Touched| {
@@ -404,14 +404,14 @@ impl ReplayState {
             };
             last = Some((output.origin.transaction, creator));
             let place = creator.and_then(|creator| Self::place_of(&creator, output.origin.index));
-            Located { creator, place, row: None, resembles: false }
+            LocatedOutput { creator, place, row: None, resembles: false }
         };
-        let mut located: Vec<Located> = touched.iter().map(locate).collect();
+        let mut located: Vec<LocatedOutput> = touched.iter().map(locate).collect();
         for located in &mut located {
             located.row = located.place.and_then(|place| self.outputs.get(place)).copied();
         }
         for (located, output) in located.iter_mut().zip(touched) {
-            if let Some(OutputRow { fate: RowFate::Live(place), .. }) = located.row {
+            if let Some(OutputRow { fate: RowFate::Unspent(place), .. }) = located.row {
                 located.resembles = self.contracts.resembles(place, &output.contract);
             }
         }
@@ -420,33 +420,35 @@ impl ReplayState {
 
     /// Returns the status of a touched output according to the in-memory state. Also verifies the output's id, unless
     /// `ids_are_trusted` is set.
-    pub(crate) fn known(&self, output: &Touched, located: &Located, ids_are_trusted: bool) -> OutputKnowledge {
+    pub(crate) fn known(&self, output: &Touched, located: &LocatedOutput, ids_are_trusted: bool) -> OutputStatus {
         let creator = located.creator.as_ref();
         let row = located.row.as_ref();
         if let (Some(TransactionRow { sequence: Some(created_at), .. }), Some(row)) = (creator, row)
-            && let RowFate::Live(place) = row.fate
+            && let RowFate::Unspent(place) = row.fate
             && located.resembles
             && self.contracts.names_are(place, &output.contract)
         {
             let fate = Fate::Live { created_at: *created_at };
-            return if row.id == output.id { OutputKnowledge::Fate(fate) } else { OutputKnowledge::Misnamed };
+            return if row.id == output.id { OutputStatus::Fate(fate) } else { OutputStatus::WrongId };
         }
         if !ids_are_trusted && output.origin.output_id(&output.contract) != output.id {
-            return OutputKnowledge::Misnamed;
+            return OutputStatus::WrongId;
         }
         match row.map(|row| (row.id, row.fate)) {
             Some((id, RowFate::Spent(by))) if id == output.id => match (creator, self.name(by)) {
-                (Some(creator), Some(_)) if !self.is_remembered(creator, by) => OutputKnowledge::Fate(Fate::Absent),
-                (_, Some(by)) => OutputKnowledge::Fate(Fate::Spent { by }),
-                (_, None) => OutputKnowledge::Unknown,
+                (Some(creator), Some(_)) if !self.is_remembered(creator, by) => OutputStatus::Fate(Fate::Absent),
+                (_, Some(by)) => OutputStatus::Fate(Fate::Spent { by }),
+                (_, None) => OutputStatus::Unknown,
             },
-            Some((_, RowFate::Unknown)) => OutputKnowledge::Unknown,
-            Some((_, RowFate::Void | RowFate::Live(_) | RowFate::Spent(_))) => OutputKnowledge::Fate(Fate::Absent),
-            // a creator from before the snapshot may have had more outputs than are known
-            None if self.history == History::Whole || self.is_since_snapshot(creator) => {
-                OutputKnowledge::Fate(Fate::Absent)
+            Some((_, RowFate::Unknown)) => OutputStatus::Unknown,
+            Some((_, RowFate::NotCreated | RowFate::Unspent(_) | RowFate::Spent(_))) => {
+                OutputStatus::Fate(Fate::Absent)
             }
-            None => OutputKnowledge::Unknown,
+            // a creator from before the snapshot may have had more outputs than are known
+            None if self.history == HistoryCoverage::Complete || self.is_since_snapshot(creator) => {
+                OutputStatus::Fate(Fate::Absent)
+            }
+            None => OutputStatus::Unknown,
         }
     }
 
@@ -485,7 +487,7 @@ impl ReplayState {
         contract: &Contract,
     ) -> (OutputId, Fate) {
         match (creator.and_then(|creator| creator.sequence), row.map(|row| (row.id, row.fate))) {
-            (Some(created_at), Some((id, RowFate::Live(place)))) if self.contracts.is(place, contract) => {
+            (Some(created_at), Some((id, RowFate::Unspent(place)))) if self.contracts.is(place, contract) => {
                 (id, Fate::Live { created_at })
             }
             (_, Some((spent, RowFate::Spent(by)))) => {
@@ -505,7 +507,7 @@ impl ReplayState {
     pub(crate) fn apply_chunk(
         &mut self,
         chunk: &Chunk,
-        located: &[Located],
+        located: &[LocatedOutput],
         settled: &BTreeMap<TermsId, TransactionId>,
     ) {
         self.policies.apply(chunk);
@@ -530,7 +532,7 @@ impl ReplayState {
                 Self::place_of(&creator, output.origin.index)
             });
             let fate = match output.after {
-                Fate::Live { .. } => RowFate::Live(self.contracts.insert(&output.contract)),
+                Fate::Live { .. } => RowFate::Unspent(self.contracts.insert(&output.contract)),
                 Fate::Spent { by } => match named(&by, consumer_hint) {
                     Some((hint, consumer)) => {
                         consumer_hint = hint;
@@ -538,14 +540,14 @@ impl ReplayState {
                     }
                     None => RowFate::Unknown,
                 },
-                Fate::Absent => RowFate::Void,
+                Fate::Absent => RowFate::NotCreated,
             };
             self.change(output, place, fate);
         }
     }
 
     fn add_rows(&mut self, chunk: &Chunk) -> Vec<TransactionRow> {
-        let mut created: NameMap<TransactionId, usize> = NameMap::default();
+        let mut created: IdMap<TransactionId, usize> = IdMap::default();
         let mut rows = Vec::with_capacity(chunk.entries.len());
         for entry in &chunk.entries {
             let outputs = match (&entry.received.transaction().body.intent, entry.outcome.is_committed()) {
@@ -561,7 +563,7 @@ impl ReplayState {
                     created.get(&entry.id()).copied().unwrap_or_default()
                 }
             };
-            rows.push(self.add_row(entry.id(), Some(entry.sequence), outputs, RowFate::Void));
+            rows.push(self.add_row(entry.id(), Some(entry.sequence), outputs, RowFate::NotCreated));
         }
         rows
     }
@@ -569,7 +571,7 @@ impl ReplayState {
     fn change(&mut self, output: &Touched, place: Option<usize>, fate: RowFate) {
         let row = place.and_then(|place| self.outputs.get_mut(place));
         let before = row.map(|row| std::mem::replace(row, OutputRow { id: output.id, fate }).fate);
-        if let Some(RowFate::Live(place)) = before {
+        if let Some(RowFate::Unspent(place)) = before {
             self.contracts.remove(place);
         }
         if let (Some(holdings), Some(held)) = (&mut self.holdings, held(output)) {
@@ -586,7 +588,7 @@ impl ReplayState {
         for name in self.names.iter() {
             let Some(creator) = self.transactions.get(name) else { continue };
             for (index, row) in (0_u16..).zip(self.outputs.range(creator.places())) {
-                let RowFate::Live(place) = row.fate else { continue };
+                let RowFate::Unspent(place) = row.fate else { continue };
                 let origin = Origin { transaction: *name, index };
                 let held = self.contracts.get(place).and_then(|contract| held_in(row.id, origin, &contract));
                 held.into_iter().for_each(|held| holdings.add(held));
@@ -611,15 +613,15 @@ impl ReplayState {
 pub(crate) struct HistoryMissing;
 
 /// Returns a touched output as a position that commands can select, if it is a positive position.
-pub(crate) fn held(output: &Touched) -> Option<Held> {
+pub(crate) fn held(output: &Touched) -> Option<HeldPosition> {
     held_in(output.id, output.origin, &output.contract)
 }
 
 /// Returns the contract as a position that commands can select, if it is a positive position.
-pub(crate) fn held_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<Held> {
+pub(crate) fn held_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<HeldPosition> {
     match contract {
         Contract::Position(position) if position.quantity.is_positive() => {
-            Some(Held { id, origin, position: *position })
+            Some(HeldPosition { id, origin, position: *position })
         }
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     }
@@ -628,15 +630,15 @@ pub(crate) fn held_in(id: OutputId, origin: Origin, contract: &Contract) -> Opti
 /// Unspent, positive positions by owner and asset, sorted by output id.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PositionIndex {
-    by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Held>>,
+    by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, HeldPosition>>,
 }
 
 impl PositionIndex {
-    fn add(&mut self, held: Held) {
+    fn add(&mut self, held: HeldPosition) {
         self.by_owner.entry((held.position.owner, held.position.asset)).or_default().insert(held.id, held);
     }
 
-    fn remove(&mut self, held: &Held) {
+    fn remove(&mut self, held: &HeldPosition) {
         if let Some(of_owner) = self.by_owner.get_mut(&(held.position.owner, held.position.asset)) {
             of_owner.remove(&held.id);
         }
@@ -647,21 +649,21 @@ impl PositionIndex {
 #[derive(Debug, Default)]
 pub(crate) struct HoldingChanges {
     /// Changed positions by owner and asset. `None` marks a consumed position.
-    by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Option<Held>>>,
+    by_owner: BTreeMap<(Party, AssetType), BTreeMap<OutputId, Option<HeldPosition>>>,
 }
 
 /// An undo record: a position, and its previous entry in [`HoldingChanges`].
-pub(crate) type HoldingBefore = (Held, Option<Option<Held>>);
+pub(crate) type HoldingUndo = (HeldPosition, Option<Option<HeldPosition>>);
 
 impl HoldingChanges {
     /// Records that a position was created or consumed. Returns what [`Self::undo`] needs to undo that.
-    pub(crate) fn set(&mut self, held: Held, live: bool) -> HoldingBefore {
+    pub(crate) fn set(&mut self, held: HeldPosition, live: bool) -> HoldingUndo {
         let of_owner = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
         (held, of_owner.insert(held.id, live.then_some(held)))
     }
 
     /// Undoes a change. Several changes have to be undone in reverse order.
-    pub(crate) fn undo(&mut self, (held, before): HoldingBefore) {
+    pub(crate) fn undo(&mut self, (held, before): HoldingUndo) {
         let of_owner = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
         match before {
             Some(before) => of_owner.insert(held.id, before),
@@ -675,7 +677,7 @@ impl HoldingChanges {
         base: Option<&PositionIndex>,
         owner: &(Party, AssetType),
         after: Option<OutputId>,
-    ) -> Option<Held> {
+    ) -> Option<HeldPosition> {
         let start = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let changed = self.by_owner.get(owner);
         let added = changed.and_then(|changed| changed.range(start).find_map(|(_, held)| *held));

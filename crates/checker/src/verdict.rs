@@ -140,18 +140,18 @@ pub struct Counterexample {
 
 /// Starts the description of a policy violation. Such a violation cannot have an [`Invariant`] of its own, because released
 /// binaries could not decode the attestation.
-const UNAUTHORIZED: &str = "the transaction has a log position, but is not authorised: ";
+const UNAUTHORIZED_PREFIX: &str = "the transaction has a log position, but is not authorised: ";
 
 impl Counterexample {
     pub(crate) fn unauthorized(why: &str) -> Self {
-        Self::new(Invariant::Admission, format!("{UNAUTHORIZED}{why}"))
+        Self::new(Invariant::Admission, format!("{UNAUTHORIZED_PREFIX}{why}"))
     }
 
     /// Whether the replay found that a transaction does not satisfy a signing policy.
     #[doc(hidden)]
     #[must_use]
     pub fn is_unauthorized(&self) -> bool {
-        self.invariant == Invariant::Admission && self.words.starts_with(UNAUTHORIZED)
+        self.invariant == Invariant::Admission && self.words.starts_with(UNAUTHORIZED_PREFIX)
     }
 
     /// A counterexample that names no transaction or output yet.

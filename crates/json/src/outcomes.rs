@@ -177,7 +177,7 @@ impl From<&TransactionStatus> for TransactionView {
 /// The result of a submitted transaction.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Outcome)]
-pub struct AnswerView {
+pub struct OutcomeView {
     transaction: String,
     /// `committed`, `rejected` or `unknown`.
     result: &'static str,
@@ -200,7 +200,7 @@ pub struct AnswerView {
     problem: Option<ProblemDetails>,
 }
 
-impl From<&Answer> for AnswerView {
+impl From<&Answer> for OutcomeView {
     fn from(answer: &Answer) -> Self {
         let named = Self { transaction: answer.transaction.to_string(), ..Self::default() };
         match &answer.decision {
@@ -226,7 +226,7 @@ impl From<&Answer> for AnswerView {
 pub struct SubmissionView {
     tag: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    outcomes: Option<Vec<AnswerView>>,
+    outcomes: Option<Vec<OutcomeView>>,
     /// Why the node did not accept the submission.
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<ProblemDetails>,
@@ -245,10 +245,10 @@ impl From<&SubmissionResult> for SubmissionView {
 /// The response to a submission, or to several.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Submitted)]
-pub struct SubmitView {
+pub struct SubmitResponseView {
     /// The outcomes, if the request used `transactions`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub outcomes: Vec<AnswerView>,
+    pub outcomes: Vec<OutcomeView>,
     /// The results, if the request used `submissions`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<SubmissionView>,

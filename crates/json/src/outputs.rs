@@ -260,7 +260,7 @@ impl From<&SettlementEvent> for EventView {
 /// The issuer's description of an asset.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Asset)]
-pub struct DescriptionView {
+pub struct AssetDescriptionView {
     symbol: String,
     issuer: String,
     name: String,
@@ -270,7 +270,7 @@ pub struct DescriptionView {
     used_before_description: Option<bool>,
 }
 
-impl DescriptionView {
+impl AssetDescriptionView {
     /// Creates the view of an asset's description, or returns `None` if the asset has no description.
     #[must_use]
     pub fn of(status: &AssetStatus) -> Option<Self> {
@@ -288,12 +288,12 @@ impl DescriptionView {
 /// An output, and the log position of the transaction that consumed it.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = ConsumedOutput)]
-pub struct ConsumedView {
+pub struct ConsumedOutputView {
     output: OutputView,
     spender_sequence: u64,
 }
 
-impl From<&Consumed> for ConsumedView {
+impl From<&Consumed> for ConsumedOutputView {
     fn from(consumed: &Consumed) -> Self {
         Self { output: (&consumed.output).into(), spender_sequence: consumed.spender.get() }
     }
@@ -306,7 +306,7 @@ pub struct UpdateView {
     batch: u64,
     head: HeadView,
     created: Vec<OutputView>,
-    consumed: Vec<ConsumedView>,
+    consumed: Vec<ConsumedOutputView>,
     records: Vec<RecordView>,
     proposals: Vec<ProposalView>,
     /// The events that have a reference.

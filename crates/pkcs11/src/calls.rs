@@ -13,7 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The running calls to one token. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Calls(Arc<Mutex<CallState>>);
+pub(crate) struct CallRunner(Arc<Mutex<CallState>>);
 
 #[derive(Debug, Default)]
 struct CallState {
@@ -32,7 +32,7 @@ impl CallState {
     }
 }
 
-impl Calls {
+impl CallRunner {
     /// Starts `call`, and passes its result to `deliver`.
     pub(crate) fn start<T>(
         &self,
@@ -42,7 +42,7 @@ impl Calls {
     ) -> Result<(), Fault> {
         let (mut state, shared, now) = (lock(&self.0), Arc::clone(&self.0), Instant::now());
         if !state.admits(now) {
-            return Err(Fault::Silent);
+            return Err(Fault::Unresponsive);
         }
         let run = move || {
             let result = call();
@@ -70,7 +70,7 @@ impl Calls {
     ) -> Result<T, Fault> {
         let (sender, receiver) = mpsc::channel();
         self.start(timeout, call, move |result| drop(sender.send(result)))?;
-        receiver.recv_timeout(timeout).or(Err(Fault::Silent))
+        receiver.recv_timeout(timeout).or(Err(Fault::Unresponsive))
     }
 }
 

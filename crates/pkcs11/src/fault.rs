@@ -19,7 +19,7 @@ pub enum Fault {
     NoToken(Vec<String>),
     /// A call has exceeded its deadline.
     #[error("the token is not responding: check the connection to the HSM, or allow more time with x-timeout=SECONDS")]
-    Silent,
+    Unresponsive,
     /// Several tokens match the URI.
     #[error("{0} tokens match the URI: select one with token= or serial=")]
     AmbiguousToken(usize),
@@ -70,7 +70,7 @@ impl Fault {
     /// Whether a later attempt may succeed without a change of configuration.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
-        matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Silent | Self::Device(_))
+        matches!(self, Self::Module(_) | Self::NoToken(_) | Self::Unresponsive | Self::Device(_))
     }
 
     /// Whether the token has rejected the PIN, now or earlier.

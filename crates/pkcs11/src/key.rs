@@ -16,16 +16,16 @@ use crate::{Algorithm, Fault, Uri, lock, object};
 /// accepts.
 pub const TEST_MESSAGE: [u8; 48] = *b"seriatim keytest: this text authorises no action";
 /// The pause between two health checks of a key.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The factor by which the call timeout is extended for key generation.
-const GENERATION_FACTOR: u32 = 6;
+const GENERATION_TIMEOUT_FACTOR: u32 = 6;
 
 /// A private key in a PKCS#11 token.
 #[derive(Debug, Clone)]
-pub struct TokenKey(Arc<Shared>);
+pub struct TokenKey(Arc<KeyState>);
 
 #[derive(Debug)]
-struct Shared {
+struct KeyState {
     uri: Uri,
     public: PublicKey,
     token: Mutex<Arc<Token>>,
@@ -45,7 +45,7 @@ impl TokenKey {
     /// Creates a handle for a key whose public key is already known. The token is not contacted until the key is used.
     #[must_use]
     pub fn new(uri: &Uri, public: PublicKey) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(KeyState {
             uri: uri.clone(),
             public,
             token: Mutex::new(Token::of(uri)),
@@ -82,7 +82,7 @@ impl TokenKey {
             Err(Fault::NoKey) => object::generate(session, uri, algorithm),
             found => found,
         };
-        let key = Self::connect(uri, Access::ReadWrite, uri.timeout * GENERATION_FACTOR, find)?;
+        let key = Self::connect(uri, Access::ReadWrite, uri.timeout * GENERATION_TIMEOUT_FACTOR, find)?;
         if Algorithm::of(&key.public_key()) != algorithm {
             return Err(Fault::Unusable("this key already exists with another algorithm: choose a different label"));
         }
@@ -117,7 +117,7 @@ impl TokenKey {
     pub fn fault(&self) -> Option<Fault> {
         let mut health = lock(&self.0.health);
         if health.next_check.is_none_or(|due| due <= Instant::now()) {
-            health.next_check = Some(Instant::now() + self.0.uri.timeout + CHECK_INTERVAL);
+            health.next_check = Some(Instant::now() + self.0.uri.timeout + HEALTH_CHECK_INTERVAL);
             // A health check must not trigger a prompt on a PIN pad.
             drop(tokio::spawn(self.clone().check(health.signing.is_some() && self.0.uri.pin.is_some())));
         }
@@ -133,17 +133,17 @@ impl TokenKey {
             health.connection = found.err();
             health.signing.take_if(|_| self.0.uri.pin.is_none());
         }
-        lock(&self.0.health).next_check = Some(Instant::now() + CHECK_INTERVAL);
+        lock(&self.0.health).next_check = Some(Instant::now() + HEALTH_CHECK_INTERVAL);
     }
 
     async fn call<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&Shared, &Token) -> Result<T, Fault> + Send + 'static,
+        call: impl FnOnce(&KeyState, &Token) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
         let (key, token, timeout, (sender, receiver)) =
             (Arc::clone(&self.0), self.token(), self.0.uri.timeout, oneshot::channel());
         token.calls.clone().start(timeout, move || call(&key, &token), |result| drop(sender.send(result)))?;
-        tokio::time::timeout(timeout, receiver).await.ok().and_then(Result::ok).unwrap_or(Err(Fault::Silent))
+        tokio::time::timeout(timeout, receiver).await.ok().and_then(Result::ok).unwrap_or(Err(Fault::Unresponsive))
     }
 
     fn token(&self) -> Arc<Token> {
@@ -169,7 +169,7 @@ impl TokenKey {
     }
 }
 
-impl Shared {
+impl KeyState {
     fn sign(&self, token: &Token, message: &[u8; 48]) -> Result<Signature, Fault> {
         token.with_session(Access::ReadOnly, |pooled| {
             if !pooled.keys.contains_key(&self.uri) {

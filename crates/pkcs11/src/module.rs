@@ -13,7 +13,7 @@ use cryptoki::object::ObjectHandle;
 use cryptoki::session::Session;
 use cryptoki::slot::{Slot, SlotInfo, TokenInfo};
 
-use crate::calls::Calls;
+use crate::calls::CallRunner;
 use crate::fault::describe;
 use crate::uri::{PinSource, unpadded};
 use crate::{Fault, Uri, lock};
@@ -53,7 +53,7 @@ pub(crate) struct Module {
 
 #[derive(Debug, Default)]
 pub(crate) struct SlotState {
-    searches: Calls,
+    searches: CallRunner,
     /// The PIN source of the last login. Locked during a login.
     pub(crate) login: Mutex<Option<PinSource>>,
 }
@@ -73,7 +73,7 @@ pub fn close_sessions() -> bool {
     let (sender, finished) = mpsc::channel::<()>();
     for (_, module) in lock(&MODULES).iter().filter(|((owner, _), _)| *owner == process::id()) {
         let (module, running) = (Arc::clone(module), sender.clone());
-        drop(Calls::default().start(CLOSE_TIMEOUT, move || module.close(), move |()| drop(running)));
+        drop(CallRunner::default().start(CLOSE_TIMEOUT, move || module.close(), move |()| drop(running)));
     }
     drop(sender);
     finished.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Disconnected)
@@ -209,7 +209,7 @@ impl Module {
                     }
                 }
                 Ok(other) => faults.extend(other.err()),
-                Err(mpsc::RecvTimeoutError::Timeout) => break faults.push(Fault::Silent),
+                Err(mpsc::RecvTimeoutError::Timeout) => break faults.push(Fault::Unresponsive),
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,
             }
         }

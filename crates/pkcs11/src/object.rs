@@ -18,7 +18,7 @@ const ED25519_NAME: &[u8] = b"\x13\x0cedwards25519";
 const ED25519_LEGACY_OID: &[u8] = &[0x06, 0x09, 0x2b, 0x06, 0x01, 0x04, 0x01, 0xda, 0x47, 0x0f, 0x01];
 /// The DER encoding of the object identifier 1.2.840.10045.3.1.7 (RFC 5480).
 const P256_OID: &[u8] = &[0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07];
-const OTHER_ALGORITHM: Fault =
+const UNSUPPORTED_ALGORITHM: Fault =
     Fault::Unusable("the key is neither an Ed25519 nor a P-256 key: select or create one that is");
 
 /// A signature algorithm that the ledger accepts.
@@ -64,7 +64,7 @@ fn algorithm_of(session: &Session, key: ObjectHandle) -> Result<Algorithm, Fault
     match session.get_attributes(key, &[AttributeType::KeyType, AttributeType::EcParams])?.as_slice() {
         [Attribute::KeyType(kind), ..] if *kind == KeyType::EC_EDWARDS => Ok(Algorithm::Ed25519),
         [_, Attribute::EcParams(curve)] if curve == P256_OID => Ok(Algorithm::P256),
-        _ => Err(OTHER_ALGORITHM),
+        _ => Err(UNSUPPORTED_ALGORITHM),
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<Pub
         if let [public] = session.find_objects(&template)?.as_slice()
             && let [Attribute::EcPoint(point)] = session.get_attributes(*public, &[AttributeType::EcPoint])?.as_slice()
         {
-            return decode_point(algorithm, point).ok_or(OTHER_ALGORITHM);
+            return decode_point(algorithm, point).ok_or(UNSUPPORTED_ALGORITHM);
         }
     }
     Err(Fault::Unusable(
@@ -142,7 +142,7 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
             generated => return Ok(generated?.1),
         }
     }
-    Err(refusal.unwrap_or(OTHER_ALGORITHM))
+    Err(refusal.unwrap_or(UNSUPPORTED_ALGORITHM))
 }
 
 pub(crate) fn sign(

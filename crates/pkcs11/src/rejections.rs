@@ -18,7 +18,7 @@ use crate::{Fault, lock};
 
 static FALLBACK_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 /// PIN rejections that could not be written to disk, as pairs of file name and line.
-static UNSAVED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+static UNSAVED_REJECTIONS: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
 
 /// Sets where rejected PINs are recorded if the user has no writable home directory, as in most containers.
 pub fn set_fallback_directory(directory: PathBuf) {
@@ -27,12 +27,12 @@ pub fn set_fallback_directory(directory: PathBuf) {
 
 /// The record of the PINs that a token has rejected. The file is locked while this value exists, so that concurrent
 /// processes see a rejection before they send the same PIN.
-pub(crate) struct Rejections {
+pub(crate) struct RejectedPins {
     name: String,
     file: Option<(PathBuf, File)>,
 }
 
-impl Rejections {
+impl RejectedPins {
     pub(crate) fn lock(token: &TokenInfo) -> Self {
         let identity = [token.manufacturer_id(), token.serial_number(), token.label()].join("\0");
         let name = hex::encode(&tagged_hash(b"seriatim hsm pin", &[identity.as_bytes()])[..8]);
@@ -57,7 +57,7 @@ impl Rejections {
 
     /// Fails if the token has rejected this version of a PIN source.
     pub(crate) fn check(&mut self, version: &str) -> Result<(), Fault> {
-        if lock(&UNSAVED).contains(&(self.name.clone(), version.to_owned())) {
+        if lock(&UNSAVED_REJECTIONS).contains(&(self.name.clone(), version.to_owned())) {
             return Err(Fault::WrongPinEarlier(None));
         }
         let (Some((path, file)), mut text) = (&mut self.file, String::new()) else { return Ok(()) };
@@ -70,12 +70,12 @@ impl Rejections {
     pub(crate) fn add(self, version: String) {
         let append = |(_, mut file): (_, File)| writeln!(file, "{version}").and_then(|()| file.sync_all()).is_ok();
         if !self.file.is_some_and(append) {
-            lock(&UNSAVED).insert((self.name, version));
+            lock(&UNSAVED_REJECTIONS).insert((self.name, version));
         }
     }
 
     pub(crate) fn clear(self) -> io::Result<()> {
-        lock(&UNSAVED).retain(|(name, _)| *name != self.name);
+        lock(&UNSAVED_REJECTIONS).retain(|(name, _)| *name != self.name);
         self.file.map_or(Ok(()), |(_, file)| file.set_len(0))
     }
 }

@@ -10,15 +10,15 @@ use cryptoki::slot::{Slot, TokenInfo};
 use cryptoki::types::AuthPin;
 use tokio::sync::Semaphore;
 
-use crate::calls::Calls;
+use crate::calls::CallRunner;
 use crate::module::{CLOSE_TIMEOUT, Module, PooledSession};
-use crate::rejections::{Rejections, version_of};
+use crate::rejections::{RejectedPins, version_of};
 use crate::{Fault, Uri, lock};
 
 /// The maximum number of concurrent signatures, and of idle sessions, for one token. Small HSMs allow only 16 sessions
 /// for all their clients.
 const SESSIONS_MAX: usize = 4;
-const OTHER_USER: Fault = Fault::Unusable(
+const CONFLICTING_LOGIN: Fault = Fault::Unusable(
     "another key has logged in to this token with a different PIN, and a process has one login for each token: use the same \
      PIN, or sign in separate processes",
 );
@@ -31,7 +31,7 @@ pub(crate) struct Token {
     uri: Uri,
     process: u32,
     module: Arc<Module>,
-    pub(crate) calls: Calls,
+    pub(crate) calls: CallRunner,
     pub(crate) permits: Arc<Semaphore>,
 }
 
@@ -49,7 +49,8 @@ pub(crate) enum Access {
 /// If the token is not found, or the record cannot be changed.
 pub fn permit_login(uri: &Uri) -> Result<(), Fault> {
     let token = Token::of(uri);
-    let clear = |_, found: &TokenInfo| Rejections::lock(found).clear().map_err(|error| Fault::NoPin(error.to_string()));
+    let clear =
+        |_, found: &TokenInfo| RejectedPins::lock(found).clear().map_err(|error| Fault::NoPin(error.to_string()));
     token.calls.clone().run(uri.timeout, move || token.with_slot(clear))?
 }
 
@@ -60,7 +61,7 @@ impl Token {
         let known = tokens.entry((process, uri.clone())).or_default();
         known.upgrade().unwrap_or_else(|| {
             let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
-            let token = Arc::new(Self { uri, process, module, calls: Calls::default(), permits });
+            let token = Arc::new(Self { uri, process, module, calls: CallRunner::default(), permits });
             *known = Arc::downgrade(&token);
             token
         })
@@ -145,11 +146,11 @@ impl Token {
         let mut login = lock(&state.login);
         if is_logged_in(session) {
             return match (&*login, &self.uri.pin) {
-                (Some(first), Some(own)) if first != own && first.read()? != own.read()? => Err(OTHER_USER),
+                (Some(first), Some(own)) if first != own && first.read()? != own.read()? => Err(CONFLICTING_LOGIN),
                 _ => Ok(()),
             };
         }
-        let mut rejections = Rejections::lock(token);
+        let mut rejections = RejectedPins::lock(token);
         let (version, pin) = match &self.uri.pin {
             Some(source) => (Some(version_of(source)), Some(AuthPin::from(source.read()?))),
             None if token.protected_authentication_path() => (None, None),

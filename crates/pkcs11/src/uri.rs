@@ -28,7 +28,7 @@ const PATH_ATTRIBUTES: &[&str] = &[
 const QUERY_ATTRIBUTES: &[&str] = &["module-path", "pin-source", "x-timeout"];
 /// The default timeout for a call to a token. An HSM signs within milliseconds, and a smart card within a second or
 /// two.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout when the URI has no PIN source. It allows time to type the PIN on a PIN pad.
 const PIN_PAD_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -108,7 +108,7 @@ impl FromStr for Uri {
         let timeout = match text_of("x-timeout").map(|text| text.trim_end_matches('s').parse()) {
             Some(Ok(seconds @ 1..=600)) => Duration::from_secs(seconds),
             Some(_) => return Err(invalid("write x-timeout as a number of seconds from 1 to 600")),
-            None if pin.is_some() => TIMEOUT,
+            None if pin.is_some() => DEFAULT_TIMEOUT,
             None => PIN_PAD_TIMEOUT,
         };
         Ok(Self { path, module, pin, timeout })

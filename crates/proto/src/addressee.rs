@@ -14,7 +14,7 @@ const LEDGER_KEY: &str = "seriatim-ledger";
 /// The metadata key for the ledger's incarnation, in hexadecimal.
 const INCARNATION_KEY: &str = "seriatim-incarnation";
 /// The resource kind in [`Problem::resource`] that marks a [`LedgerMismatch`].
-const RESOURCE: &str = "ledger-mismatch";
+const MISMATCH_RESOURCE: &str = "ledger-mismatch";
 
 /// The target of a call: a ledger and, if known, its incarnation. A cluster gets a new incarnation when it is formed or
 /// restored. Clusters have no incarnation before protocol version 6.
@@ -121,14 +121,17 @@ impl LedgerMismatch {
     /// Extracts the ledger mismatch from an error, or returns `None` for any other error.
     #[must_use]
     pub fn of(problem: &Problem) -> Option<Self> {
-        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == RESOURCE)?;
+        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == MISMATCH_RESOURCE)?;
         [Self::OtherLedger, Self::OtherIncarnation, Self::SeveralLedgers].into_iter().find(|it| it.name() == name)
     }
 
     /// Creates an error that reports this mismatch.
     #[must_use]
     pub fn problem(self, kind: ProblemKind, message: String) -> Problem {
-        Problem { resource: Some((RESOURCE.to_owned(), self.name().to_owned())), ..Problem::new(kind, message) }
+        Problem {
+            resource: Some((MISMATCH_RESOURCE.to_owned(), self.name().to_owned())),
+            ..Problem::new(kind, message)
+        }
     }
 
     const fn name(self) -> &'static str {

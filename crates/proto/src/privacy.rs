@@ -5,13 +5,13 @@ use ledger::Party;
 use crate::{Problem, ProblemKind};
 
 /// The resource kind in [`Problem::resource`] that marks a read credential error.
-const RESOURCE: &str = "pass";
-const RESUME: &str = "resume-at-";
+const CREDENTIAL_RESOURCE: &str = "pass";
+const RESUME_PREFIX: &str = "resume-at-";
 const BLOCKED_RESOURCE: &str = "blocked-party";
 
 /// The reason why a node refused a caller's read credentials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PassRefusal {
+pub enum CredentialRefusal {
     /// The ledger is private, and the call has no read credential.
     Needed,
     /// A read credential has expired, is forged, or is for another ledger.
@@ -21,15 +21,15 @@ pub enum PassRefusal {
     StreamEnded(u64),
 }
 
-impl PassRefusal {
+impl CredentialRefusal {
     /// Extracts the credential refusal from an error, or returns `None` for any other error.
     #[must_use]
     pub fn of(problem: &Problem) -> Option<Self> {
-        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == RESOURCE)?;
+        let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == CREDENTIAL_RESOURCE)?;
         match name.as_str() {
             "needed" => Some(Self::Needed),
             "invalid" => Some(Self::Invalid),
-            other => other.strip_prefix(RESUME)?.parse().ok().map(Self::StreamEnded),
+            other => other.strip_prefix(RESUME_PREFIX)?.parse().ok().map(Self::StreamEnded),
         }
     }
 
@@ -39,9 +39,12 @@ impl PassRefusal {
         let name = match self {
             Self::Needed => "needed".to_owned(),
             Self::Invalid => "invalid".to_owned(),
-            Self::StreamEnded(batch) => format!("{RESUME}{batch}"),
+            Self::StreamEnded(batch) => format!("{RESUME_PREFIX}{batch}"),
         };
-        Problem { resource: Some((RESOURCE.to_owned(), name)), ..Problem::new(ProblemKind::Unauthenticated, message) }
+        Problem {
+            resource: Some((CREDENTIAL_RESOURCE.to_owned(), name)),
+            ..Problem::new(ProblemKind::Unauthenticated, message)
+        }
     }
 }
 
@@ -71,9 +74,12 @@ mod tests {
 
     #[test]
     fn a_refusal_survives_grpc() {
-        for refusal in [PassRefusal::Needed, PassRefusal::Invalid, PassRefusal::StreamEnded(17)] {
-            assert_eq!(PassRefusal::of(&Problem::from(tonic::Status::from(refusal.problem("why")))), Some(refusal));
+        for refusal in [CredentialRefusal::Needed, CredentialRefusal::Invalid, CredentialRefusal::StreamEnded(17)] {
+            assert_eq!(
+                CredentialRefusal::of(&Problem::from(tonic::Status::from(refusal.problem("why")))),
+                Some(refusal)
+            );
         }
-        assert_eq!(PassRefusal::of(&Problem::new(ProblemKind::Unauthenticated, "no certificate")), None);
+        assert_eq!(CredentialRefusal::of(&Problem::new(ProblemKind::Unauthenticated, "no certificate")), None);
     }
 }

@@ -343,9 +343,9 @@ fn millis(pause: Duration) -> u32 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
     /// A rejection before sequencing, caused by the sender's mistake. The transaction has no log position.
-    OrderFree,
+    Stateless,
     /// A rejection after sequencing. The transaction has a log position but no effect.
-    OrderBound,
+    Stateful,
     /// The failure of a node or of the network.
     Problem,
     /// A refusal by a wallet, before any transaction was submitted.
@@ -393,10 +393,10 @@ pub fn explain(code: u16) -> Option<CatalogueEntry> {
 impl CatalogueEntry {
     fn of_rejection(entry: &rejection::RejectionEntry) -> Self {
         let (family, grpc, http) = match entry.code {
-            ..200 => (Family::OrderFree, Code::InvalidArgument, 422),
+            ..200 => (Family::Stateless, Code::InvalidArgument, 422),
             // The transaction may still be sequenced later.
-            VALIDITY_TOO_LONG => (Family::OrderFree, Code::Aborted, 409),
-            200.. => (Family::OrderBound, Code::Aborted, 409),
+            VALIDITY_TOO_LONG => (Family::Stateless, Code::Aborted, 409),
+            200.. => (Family::Stateful, Code::Aborted, 409),
         };
         let (meaning, advice) = (entry.meaning.trim_ascii(), entry.advice);
         let retry = if entry.code == VALIDITY_TOO_LONG { Retry::Later } else { Retry::Never };

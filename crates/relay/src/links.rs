@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::Topology;
 
 /// The maximum queueing delay on a link. A sender waits while the queue is longer, which emulates a router's buffer.
-const QUEUE_MAX: Duration = Duration::from_millis(10);
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// The links of a topology, with their queues.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl SiteLinks {
     /// that one connection cannot starve the others.
     pub async fn transmit(&self, from: usize, to: usize, bytes: usize) -> Instant {
         let arrival = self.arrival(from, to, bytes);
-        let resume = arrival.checked_sub(self.topology.one_way(from, to) + QUEUE_MAX);
+        let resume = arrival.checked_sub(self.topology.one_way(from, to) + QUEUE_DELAY_MAX);
         if let Some(resume) = resume.filter(|resume| *resume > Instant::now()) {
             sleep_until(resume).await;
         }

@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum number of chunks in flight in one direction of a connection. Their total size exceeds every HTTP/2
 /// window that the cluster uses.
 const CHUNKS_MAX: usize = 4_096;
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A set of TCP relays that delay traffic between emulated sites. Dropping the value closes the listening ports.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Relay {
                 match listener.accept().await {
                     // Errors can be ignored, because both peers see the connection close.
                     Ok((near, _)) => drop(tokio::spawn(connect(Arc::clone(&shared), near, target, site))),
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                    Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
                 }
             }
         });

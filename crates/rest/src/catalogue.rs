@@ -55,8 +55,8 @@ pub(crate) async fn explain_error(PathParameter(code): PathParameter) -> Result<
 #[must_use]
 pub const fn family_name(family: Family) -> &'static str {
     match family {
-        Family::OrderFree => "order-free rejection",
-        Family::OrderBound => "order-bound rejection",
+        Family::Stateless => "order-free rejection",
+        Family::Stateful => "order-bound rejection",
         Family::Problem => "problem",
         Family::Wallet => "wallet refusal",
     }

@@ -23,7 +23,7 @@ use crate::problem::HttpFailure;
 /// The largest form, in bytes. It has to hold a transaction in hexadecimal.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
 /// The size limit, in bytes, of a placeholder body such as `{}` on a route that accepts no body.
-const EMPTY_BYTES_MAX: usize = 64;
+const EMPTY_BODY_BYTES_MAX: usize = 64;
 /// The timeout for receiving a form or a placeholder body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -111,7 +111,7 @@ impl DeclaredRoutes {
         let body = match route.map_or(DeclaredBody::None, |route| route.body) {
             DeclaredBody::Other => body,
             DeclaredBody::None if body.is_end_stream() => body,
-            DeclaredBody::None => match read(body, EMPTY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
+            DeclaredBody::None => match read(body, EMPTY_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
                 Some(b"" | b"{}" | b"null") => Body::empty(),
                 Some(_) | None => {
                     return Err(Problem::bad_request(

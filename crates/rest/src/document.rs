@@ -19,7 +19,7 @@ use crate::problem::{HttpFailure, PROBLEM_JSON, ProblemDetails};
 use crate::request::PathParameter;
 
 /// The Content Security Policy for Swagger UI, which needs inline styles and `data:` images.
-const PAGE_POLICY: &str =
+const SWAGGER_UI_CSP: &str =
     "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; frame-ancestors 'none'";
 
 #[derive(OpenApi)]
@@ -104,6 +104,6 @@ fn page_file(name: &str) -> Result<Response, HttpFailure> {
     let file = utoipa_swagger_ui::serve(name, Arc::new(config)).ok().flatten();
     let file = file.ok_or_else(|| Problem::not_found("file", name))?;
     let headers =
-        [(header::CONTENT_TYPE, file.content_type), (header::CONTENT_SECURITY_POLICY, PAGE_POLICY.to_owned())];
+        [(header::CONTENT_TYPE, file.content_type), (header::CONTENT_SECURITY_POLICY, SWAGGER_UI_CSP.to_owned())];
     Ok((headers, Bytes::from_owner(file.bytes)).into_response())
 }

@@ -21,7 +21,7 @@ use crate::problem::Transient;
 /// The name of the `Idempotency-Key` request header.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The header that marks the response to a repeat of a completed request.
-const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
+const REPLAYED_HEADER: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The minimum time for which a key is cached, unless the memory limit is reached first.
 const RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// The memory limit of one cache generation, in bytes. It fits 100,000 keys without responses.
@@ -106,7 +106,7 @@ impl IdempotencyKeys {
             return;
         }
         if used.first.is_answered {
-            response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+            response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
         let keys = &mut *self.lock();
         if let Some(first) = keys.current.get_mut(&used.key).or_else(|| keys.previous.get_mut(&used.key)) {
@@ -123,7 +123,7 @@ impl KeyUse {
     /// Returns the cached response to the first request with this key, if any, marked as replayed.
     #[must_use]
     pub fn earlier_response(&self) -> Option<Response> {
-        self.first.response.clone().map(|first| ([(REPLAYED, "true")], first.into_response()).into_response())
+        self.first.response.clone().map(|first| ([(REPLAYED_HEADER, "true")], first.into_response()).into_response())
     }
 }
 

@@ -44,7 +44,7 @@ pub fn json_items(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, 
     let bytes = without_mark(body)?;
     expect_utf8(bytes)?;
     let mut reader = serde_json::Deserializer::from_slice(bytes);
-    let items = reader.deserialize_seq(FewItems(items_max)).and_then(|items| reader.end().map(|()| items));
+    let items = reader.deserialize_seq(BoundedArrayVisitor(items_max)).and_then(|items| reader.end().map(|()| items));
     let items = items.map_err(|fault| Problem::bad_request("body", fault.to_string()))?;
     Ok(items.map(|items| items.iter().map(|item| body.slice_ref(item.get().as_bytes())).collect()))
 }
@@ -58,9 +58,9 @@ pub fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>
     Ok(Option::deserialize(field)?.unwrap_or_default())
 }
 
-struct FewItems(usize);
+struct BoundedArrayVisitor(usize);
 
-impl<'de> Visitor<'de> for FewItems {
+impl<'de> Visitor<'de> for BoundedArrayVisitor {
     type Value = Option<Vec<&'de RawValue>>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -4,7 +4,7 @@ use chrono::NaiveDate;
 use ledger::LogTime;
 use proto::Problem;
 
-const FORMS: &str = "is not a valid date or time: use a format such as 2026-12-24, 2026-12-24T17:00:00Z or \
+const INVALID_TIME_MESSAGE: &str = "is not a valid date or time: use a format such as 2026-12-24, 2026-12-24T17:00:00Z or \
      2026-12-24T21:00:00.000+04:00";
 
 /// Parses a date or time into a log time, rounded up to the millisecond. The default time zone is UTC.
@@ -13,11 +13,12 @@ const FORMS: &str = "is not a valid date or time: use a format such as 2026-12-2
 /// If any part of the text cannot be parsed.
 pub fn parsed_time(field: &str, text: &str) -> Result<LogTime, Problem> {
     let text = text.trim().to_ascii_uppercase().replace('\u{2212}', "-");
-    let millis = unix_millis(&mut TimeText(&text)).ok_or_else(|| Problem::bad_request(field, FORMS))?;
+    let millis =
+        unix_millis(&mut TimeParser(&text)).ok_or_else(|| Problem::bad_request(field, INVALID_TIME_MESSAGE))?;
     Ok(LogTime::from_unix_millis(u64::try_from(millis).unwrap_or(0)))
 }
 
-fn unix_millis(text: &mut TimeText<'_>) -> Option<i64> {
+fn unix_millis(text: &mut TimeParser<'_>) -> Option<i64> {
     let year = text.number(4)?.into();
     let has_dashes = text.skip("-");
     let month = text.number(2)?.into();
@@ -33,9 +34,9 @@ fn unix_millis(text: &mut TimeText<'_>) -> Option<i64> {
 }
 
 /// A parser for times, which holds the remaining input.
-struct TimeText<'a>(&'a str);
+struct TimeParser<'a>(&'a str);
 
-impl TimeText<'_> {
+impl TimeParser<'_> {
     fn skip(&mut self, start: &str) -> bool {
         self.0.strip_prefix(start).map(|rest| self.0 = rest).is_some()
     }
@@ -92,32 +93,32 @@ mod tests {
     use super::*;
 
     /// 2026-12-24T07:02:26Z
-    const MOMENT: u64 = 1_798_095_746_000;
-    const MIDNIGHT: u64 = MOMENT - (7 * 3_600 + 2 * 60 + 26) * 1_000;
+    const INSTANT_MS: u64 = 1_798_095_746_000;
+    const MIDNIGHT_MS: u64 = INSTANT_MS - (7 * 3_600 + 2 * 60 + 26) * 1_000;
 
     #[test]
     fn a_time_is_an_instant_in_whatever_zone_it_is_written() {
         for (text, millis) in [
-            ("2026-12-24T07:02:26Z", MOMENT),
-            ("2026-12-24T11:02:26.000+04:00", MOMENT),
-            ("2026-12-24T11:02:26.000 04:00", MOMENT),
-            ("2026-12-24 11:02:26 +0400", MOMENT),
-            ("2026-12-24 11:02:26  0400", MOMENT),
-            ("2026-12-24T11:02:26+04", MOMENT),
-            ("20261224T123226+0530", MOMENT),
-            ("2026-12-23T23:32:26,0-07:30", MOMENT),
-            ("2026-12-24T02:02:26\u{2212}05:00", MOMENT),
-            (" 2026-12-24t07:02:26z ", MOMENT),
-            ("2026-12-24 07:02:26", MOMENT),
-            ("2026-12-24 07:02:26 UTC", MOMENT),
-            ("2026-12-24T07:02:26.5", MOMENT + 500),
-            ("2026-12-24T07:02:26.123000000Z", MOMENT + 123),
-            ("2026-12-24T07:02:26.1230001Z", MOMENT + 124),
-            ("2026-12-24T11:02 04:00", MOMENT - 26_000),
-            ("2026-12-24", MIDNIGHT),
-            ("2026-12-24+04:00", MIDNIGHT - 4 * 3_600_000),
-            ("2026-12-23T24:00:00Z", MIDNIGHT),
-            ("2026-12-23T23:59:60Z", MIDNIGHT),
+            ("2026-12-24T07:02:26Z", INSTANT_MS),
+            ("2026-12-24T11:02:26.000+04:00", INSTANT_MS),
+            ("2026-12-24T11:02:26.000 04:00", INSTANT_MS),
+            ("2026-12-24 11:02:26 +0400", INSTANT_MS),
+            ("2026-12-24 11:02:26  0400", INSTANT_MS),
+            ("2026-12-24T11:02:26+04", INSTANT_MS),
+            ("20261224T123226+0530", INSTANT_MS),
+            ("2026-12-23T23:32:26,0-07:30", INSTANT_MS),
+            ("2026-12-24T02:02:26\u{2212}05:00", INSTANT_MS),
+            (" 2026-12-24t07:02:26z ", INSTANT_MS),
+            ("2026-12-24 07:02:26", INSTANT_MS),
+            ("2026-12-24 07:02:26 UTC", INSTANT_MS),
+            ("2026-12-24T07:02:26.5", INSTANT_MS + 500),
+            ("2026-12-24T07:02:26.123000000Z", INSTANT_MS + 123),
+            ("2026-12-24T07:02:26.1230001Z", INSTANT_MS + 124),
+            ("2026-12-24T11:02 04:00", INSTANT_MS - 26_000),
+            ("2026-12-24", MIDNIGHT_MS),
+            ("2026-12-24+04:00", MIDNIGHT_MS - 4 * 3_600_000),
+            ("2026-12-23T24:00:00Z", MIDNIGHT_MS),
+            ("2026-12-23T23:59:60Z", MIDNIGHT_MS),
             ("0001-01-01T00:00:00", 0),
         ] {
             assert_eq!(parsed_time("since", text).map(LogTime::unix_millis), Ok(millis), "{text}");

@@ -12,7 +12,7 @@ pub trait Entropy: Send + Sync + Debug + 'static {
 }
 
 /// The minimum length of a key, in bytes. Shorter requests for random bytes are for numbers and jitter.
-const KEY_BYTES: usize = 16;
+const KEY_BYTES_MIN: usize = 16;
 
 /// The operating system's random number generator, which is suitable for keys. Every transaction makes some requests
 /// that are shorter than a key. To save a system call each, those use a thread-local generator that the operating
@@ -22,7 +22,7 @@ pub struct OsEntropy;
 
 impl Entropy for OsEntropy {
     fn fill(&self, buffer: &mut [u8]) {
-        if buffer.len() < KEY_BYTES {
+        if buffer.len() < KEY_BYTES_MIN {
             return rand::rng().fill_bytes(buffer);
         }
         OsRng.try_fill_bytes(buffer).expect("an operating system without randomness cannot run a ledger");

@@ -6,9 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 /// The suffix of a file's name while its content is being written.
-const PARTIAL: &str = ".partial";
+const PARTIAL_SUFFIX: &str = ".partial";
 /// The suffix that release 0.1.0 used for a file that is being written.
-const PARTIAL_LEGACY: &str = ".unfinished";
+const LEGACY_PARTIAL_SUFFIX: &str = ".unfinished";
 
 /// A large file is synced after each step of this size. Syncing it all at once would stall other syncs on the same disk.
 pub const SYNC_STEP_BYTES: usize = 1 << 20;
@@ -114,7 +114,7 @@ pub fn remove_partial(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.as_os_str().as_encoded_bytes();
-        if name.ends_with(PARTIAL.as_bytes()) || name.ends_with(PARTIAL_LEGACY.as_bytes()) {
+        if name.ends_with(PARTIAL_SUFFIX.as_bytes()) || name.ends_with(LEGACY_PARTIAL_SUFFIX.as_bytes()) {
             remove_if_exists(&path)?;
         }
     }
@@ -132,7 +132,7 @@ pub fn sync_directory_of(path: &Path) -> io::Result<()> {
 
 fn partial_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(PARTIAL);
+    name.push(PARTIAL_SUFFIX);
     name.into()
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The upper bounds of the histogram buckets, ranging from an in-memory lookup to the longest client wait. Most powers
 /// of ten have three buckets, so a quantile is usually accurate to a factor of 2.5.
-pub const BOUNDS: [Duration; BOUNDED] = [
+pub const BOUNDS: [Duration; BOUND_COUNT] = [
     Duration::from_micros(25),
     Duration::from_micros(100),
     Duration::from_micros(250),
@@ -27,9 +27,9 @@ pub const BOUNDS: [Duration; BOUNDED] = [
     Duration::from_secs(60),
 ];
 
-const BOUNDED: usize = 17;
+const BOUND_COUNT: usize = 17;
 /// The number of histogram buckets: one per bound, plus one for durations above the last bound.
-const BUCKETS: usize = BOUNDED + 1;
+const BUCKET_COUNT: usize = BOUND_COUNT + 1;
 
 fn bucket_of(duration: Duration) -> usize {
     BOUNDS.partition_point(|bound| *bound < duration)
@@ -42,7 +42,7 @@ fn nanos(duration: Duration) -> u64 {
 /// A snapshot of a histogram of durations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Distribution {
-    buckets: [u64; BUCKETS],
+    buckets: [u64; BUCKET_COUNT],
     sum_nanos: u64,
 }
 
@@ -77,7 +77,7 @@ impl Distribution {
 /// A [`Distribution`] to which many threads can add at once.
 #[derive(Debug, Default)]
 pub struct Durations {
-    buckets: [AtomicU64; BUCKETS],
+    buckets: [AtomicU64; BUCKET_COUNT],
     sum_nanos: AtomicU64,
 }
 
@@ -130,14 +130,16 @@ mod tests {
         let times = Durations::default();
         let mut alone = Distribution::default();
         let nano = Duration::from_nanos(1);
-        for time in [Duration::ZERO, BOUNDS[0], BOUNDS[0] + nano, BOUNDS[BOUNDED - 1], BOUNDS[BOUNDED - 1] + nano] {
+        for time in
+            [Duration::ZERO, BOUNDS[0], BOUNDS[0] + nano, BOUNDS[BOUND_COUNT - 1], BOUNDS[BOUND_COUNT - 1] + nano]
+        {
             times.record(time);
             alone.record(time);
         }
         let found = times.distribution();
         assert_eq!(found, alone);
         assert_eq!((found.buckets()[0], found.buckets()[1]), (2, 1));
-        assert_eq!((found.buckets()[BOUNDED - 1], found.buckets()[BOUNDED]), (1, 1));
+        assert_eq!((found.buckets()[BOUND_COUNT - 1], found.buckets()[BOUND_COUNT]), (1, 1));
         assert_eq!((found.count(), found.sum()), (5, Duration::from_secs(120) + Duration::from_nanos(50_002)));
     }
 }

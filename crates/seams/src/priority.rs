@@ -16,7 +16,7 @@ use rustix::process::{getpriority_process, setpriority_process};
 use crate::stages;
 
 /// The nice value with which the process started. It is read before the first thread is lowered.
-static NORMAL: LazyLock<i32> = LazyLock::new(|| getpriority_process(None).unwrap_or_default());
+static INITIAL_NICE: LazyLock<i32> = LazyLock::new(|| getpriority_process(None).unwrap_or_default());
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// A CPU priority below that of commits.
@@ -38,8 +38,8 @@ impl Priority {
     /// Permanently lowers the calling thread to this priority.
     pub fn apply_to_thread(self) {
         let nice = match self {
-            Self::Reduced => *NORMAL + 5,
-            Self::Background => *NORMAL + 10,
+            Self::Reduced => *INITIAL_NICE + 5,
+            Self::Background => *INITIAL_NICE + 10,
         };
         if getpriority_process(None).is_ok_and(|current| current < nice) {
             // if a sandbox forbids this, the thread keeps its priority

@@ -10,7 +10,7 @@ pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
 /// The interval at which a process is polled to see whether it has exited.
-const POLL: Duration = Duration::from_millis(5);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A child process. Dropping the value kills the process and waits for it to exit.
 ///
@@ -70,7 +70,7 @@ impl ChildProcess {
             if let Some(status) = self.exit_status() {
                 return status;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 

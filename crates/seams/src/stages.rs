@@ -72,15 +72,15 @@ struct StageTotals {
 
 /// One poll in this many is timed, at random, and its time is multiplied by this weight. Reading a thread's CPU time is
 /// a system call, and doing so at every poll would slow a single client by 4 %.
-const POLL_WEIGHT: u32 = 32;
+const POLL_SAMPLING_WEIGHT: u32 = 32;
 /// The sampling ratio for a step that runs once per bundle. It applies while the step repeats within
 /// [`FREQUENT_STEP_INTERVAL`]. Less frequent steps are always timed.
-const STEP_WEIGHT: u32 = 16;
-const FREQUENT: Duration = Duration::from_millis(5);
+const STEP_SAMPLING_WEIGHT: u32 = 16;
+const FREQUENT_STEP_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The measurement of a thread's time in its current stage.
 #[derive(Clone, Copy)]
-struct Visit {
+struct StageTimer {
     stage: Stage,
     /// The sampling weight by which the measured time is multiplied. 0 means that the time is not measured.
     weight: u32,
@@ -91,7 +91,7 @@ struct Visit {
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 static ACTIVITIES: Mutex<BTreeMap<u64, Activity>> = Mutex::new(BTreeMap::new());
 thread_local! {
-    static CURRENT: Cell<Option<Visit>> = const { Cell::new(None) };
+    static CURRENT: Cell<Option<StageTimer>> = const { Cell::new(None) };
     static LAST_STEP: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -111,8 +111,9 @@ impl Stage {
     #[doc(hidden)]
     pub fn sample<T>(self, step: impl FnOnce() -> T) -> T {
         let weight = || {
-            let is_frequent = LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT);
-            if is_frequent { draw_weight(STEP_WEIGHT) } else { 1 }
+            let is_frequent =
+                LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT_STEP_INTERVAL);
+            if is_frequent { draw_weight(STEP_SAMPLING_WEIGHT) } else { 1 }
         };
         weighted(Some(self), weight, step)
     }
@@ -120,7 +121,7 @@ impl Stage {
     /// Polls a future in this stage.
     pub async fn poll<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
-        let weight = || draw_weight(POLL_WEIGHT);
+        let weight = || draw_weight(POLL_SAMPLING_WEIGHT);
         poll_fn(|context| weighted(Some(self), weight, || future.as_mut().poll(context))).await
     }
 
@@ -210,7 +211,7 @@ fn weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() ->
 
 fn switch_to(next: Option<Stage>, weight: u32) {
     let began = (weight > 0).then(|| (Instant::now(), thread_cpu_time()));
-    if let Some(ended) = CURRENT.replace(next.map(|stage| Visit { stage, weight, began }))
+    if let Some(ended) = CURRENT.replace(next.map(|stage| StageTimer { stage, weight, began }))
         && let Some(((entered, cpu_before), (now, cpu))) = ended.began.zip(began)
     {
         let used = cpu.saturating_sub(cpu_before);

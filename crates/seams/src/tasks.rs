@@ -34,11 +34,11 @@ struct TaskGroupInner {
 }
 
 /// The value of `polls_left` while polls are not counted.
-const UNCOUNTED: u64 = u64::MAX;
+const UNLIMITED_POLLS: u64 = u64::MAX;
 
 impl Default for TaskGroupInner {
     fn default() -> Self {
-        Self { polls_left: AtomicU64::new(UNCOUNTED), members: Mutex::default() }
+        Self { polls_left: AtomicU64::new(UNLIMITED_POLLS), members: Mutex::default() }
     }
 }
 
@@ -73,7 +73,7 @@ impl TaskGuard {
         // A separate load and store are safe, because only the single-threaded simulator counts polls.
         let polls_left = &self.group.shared.polls_left;
         match polls_left.load(Ordering::Relaxed) {
-            UNCOUNTED => false,
+            UNLIMITED_POLLS => false,
             0 => {
                 self.group.members().paused.insert(self.number, waker.clone());
                 true
@@ -180,7 +180,7 @@ impl TaskGroup {
     /// Resumes the group. Tasks that became ready during the pause run now, in the order of spawning. Polls are not counted
     /// any more.
     pub fn go_on(&self) {
-        self.shared.polls_left.store(UNCOUNTED, Ordering::Relaxed);
+        self.shared.polls_left.store(UNLIMITED_POLLS, Ordering::Relaxed);
         let paused = std::mem::take(&mut self.members().paused);
         paused.into_values().for_each(Waker::wake);
     }

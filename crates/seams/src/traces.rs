@@ -17,19 +17,19 @@ use tokio::time::Instant;
 pub use opentelemetry::trace::SpanKind;
 
 /// The instrumentation scope that all spans carry.
-const SCOPE: &str = "seriatim";
+const INSTRUMENTATION_SCOPE: &str = "seriatim";
 
-static ON: AtomicBool = AtomicBool::new(false);
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Turns spans on for this process. Call it after the process has set a tracer provider and a propagator.
 pub fn turn_on() {
-    ON.store(true, Ordering::Relaxed);
+    IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
 /// Returns whether tracing is enabled.
 #[must_use]
 pub fn are_on() -> bool {
-    ON.load(Ordering::Relaxed)
+    IS_ENABLED.load(Ordering::Relaxed)
 }
 
 /// The context in which a span can be started as a child. Empty if traces are off or the caller sent no context.
@@ -50,14 +50,14 @@ impl Parent {
             return Self::default();
         }
         let extracted =
-            global::get_text_map_propagator(|it| it.extract_with_context(&Context::new(), &Headers(headers)));
+            global::get_text_map_propagator(|it| it.extract_with_context(&Context::new(), &HeaderExtractor(headers)));
         Self(Some(extracted).filter(Context::has_active_span))
     }
 
     /// Writes the context of this span into a request's headers.
     pub fn name_in(&self, headers: &mut HeaderMap) {
         if let Some(context) = &self.0 {
-            global::get_text_map_propagator(|it| it.inject_context(context, &mut HeadersMut(headers)));
+            global::get_text_map_propagator(|it| it.inject_context(context, &mut HeaderInjector(headers)));
         }
     }
 
@@ -160,7 +160,7 @@ impl Span {
     fn begin(name: &'static str, kind: SpanKind, parent: &Parent, began: SystemTime) -> Self {
         let parent = parent.0.clone().unwrap_or_default();
         let builder = SpanBuilder::from_name(name).with_kind(kind).with_start_time(began);
-        let span = global::tracer(SCOPE).build_with_context(builder, &parent);
+        let span = global::tracer(INSTRUMENTATION_SCOPE).build_with_context(builder, &parent);
         Self(Some(parent.with_span(span)))
     }
 
@@ -250,9 +250,9 @@ fn system_time(instant: Instant) -> SystemTime {
     now.checked_sub(ago).unwrap_or(now)
 }
 
-struct Headers<'a>(&'a HeaderMap);
+struct HeaderExtractor<'a>(&'a HeaderMap);
 
-impl Extractor for Headers<'_> {
+impl Extractor for HeaderExtractor<'_> {
     fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key)?.to_str().ok()
     }
@@ -262,9 +262,9 @@ impl Extractor for Headers<'_> {
     }
 }
 
-struct HeadersMut<'a>(&'a mut HeaderMap);
+struct HeaderInjector<'a>(&'a mut HeaderMap);
 
-impl Injector for HeadersMut<'_> {
+impl Injector for HeaderInjector<'_> {
     fn set(&mut self, key: &str, value: String) {
         // a propagator only produces valid header names and values
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(key), HeaderValue::try_from(value)) {

@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    const STRANGERS: [Peer; 4] =
+    const UNPRIVILEGED_PEERS: [Peer; 4] =
         [Peer::Unknown, Peer::WithoutRole, Peer::Known(Role::Prover), Peer::Known(Role::Client)];
 
     #[test]
@@ -78,7 +78,7 @@ mod tests {
         for peer in [Peer::Plain, Peer::Known(Role::Operator), Peer::Known(Role::Node(2))] {
             assert!(permit_admin(peer).is_ok());
         }
-        for peer in STRANGERS.into_iter().chain([Peer::Known(Role::Validator), Peer::Known(Role::Auditor)]) {
+        for peer in UNPRIVILEGED_PEERS.into_iter().chain([Peer::Known(Role::Validator), Peer::Known(Role::Auditor)]) {
             assert!(permit_admin(peer).is_err(), "{peer:?}");
         }
     }

@@ -35,40 +35,40 @@ pub(crate) use table::{ConnectionTable, EVICTED_CONNECTIONS, REFUSED_CONNECTIONS
 /// indicate an attack.
 pub const CONNECTIONS_MAX: usize = 8_192;
 /// Each of a process's two servers limits its connections to the open-file limit divided by this value.
-const FILES_SHARE: usize = 4;
+const OPEN_FILES_DIVISOR: usize = 4;
 /// The open-file limit to assume if the system reports none. This is a common default.
-const FILES_UNKNOWN: usize = 1_024;
+const OPEN_FILES_DEFAULT: usize = 1_024;
 /// How long a connection may take to send its first bytes. Longer than three lost packets on the slowest link.
-pub const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
+pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is closed if its peer accepts no data for this long, which frees whatever its response holds.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause after a failed accept. File descriptors become free as connections end.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Raises this process's limit of open files to the maximum that it may set, and returns the limit.
 pub fn raise_open_files() -> usize {
     let limits = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limits.maximum, ..limits };
     let allowed = if setrlimit(Resource::Nofile, raised).is_ok() { limits.maximum } else { limits.current };
-    allowed.map_or(FILES_UNKNOWN, |count| usize::try_from(count).unwrap_or(usize::MAX))
+    allowed.map_or(OPEN_FILES_DEFAULT, |count| usize::try_from(count).unwrap_or(usize::MAX))
 }
 
 /// How many connections one server accepts, given the process's limit of open files.
 #[must_use]
 pub fn connections_max(open_files: usize) -> usize {
-    (open_files / FILES_SHARE).clamp(1, CONNECTIONS_MAX)
+    (open_files / OPEN_FILES_DIVISOR).clamp(1, CONNECTIONS_MAX)
 }
 
 /// A listener that enforces the limits.
 #[derive(Debug)]
-pub struct Connections {
+pub struct LimitedListener {
     listener: TcpListener,
     opening_bytes: usize,
     table: Arc<ConnectionTable>,
     secured: Option<(Identity, ApplicationProtocol)>,
 }
 
-impl Connections {
+impl LimitedListener {
     /// Creates a listener that allows at most `connections_max` open connections. Each connection must send its first
     /// `preface_bytes` within [`PREFACE_TIMEOUT`].
     #[must_use]
@@ -93,7 +93,7 @@ impl Connections {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::debug!(%error, "a connection could not be accepted");
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -105,7 +105,7 @@ impl Connections {
                 tracing::debug!(%error, %address, "a connection failed while it was being set up");
                 continue;
             }
-            let opening = Opening { bytes_left: self.opening_bytes, deadline: Box::pin(sleep(OPENING_TIMEOUT)) };
+            let opening = PendingPreface { bytes_left: self.opening_bytes, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
             let opening = Some(opening).filter(|opening| opening.bytes_left > 0);
             let stream = match &self.secured {
                 None => AcceptedStream::plain(stream),
@@ -150,7 +150,7 @@ impl Caller {
 #[derive(Debug)]
 pub struct Connection {
     stream: AcceptedStream,
-    opening: Option<Opening>,
+    opening: Option<PendingPreface>,
     /// The deadline for a blocked write. It is set only while the peer accepts no data.
     write_deadline: Option<Pin<Box<Sleep>>>,
     permit: ConnectionPermit,
@@ -178,7 +178,7 @@ impl Connection {
 
 /// Tracks the initial bytes that a new connection must send before a deadline.
 #[derive(Debug)]
-struct Opening {
+struct PendingPreface {
     bytes_left: usize,
     deadline: Pin<Box<Sleep>>,
 }
@@ -260,10 +260,10 @@ mod tests {
 
     use super::*;
 
-    async fn listening(max: usize, opening_bytes: usize) -> (Connections, std::net::SocketAddr) {
+    async fn listening(max: usize, opening_bytes: usize) -> (LimitedListener, std::net::SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        (Connections::new(listener, max, opening_bytes), address)
+        (LimitedListener::new(listener, max, opening_bytes), address)
     }
 
     #[tokio::test]
@@ -298,7 +298,7 @@ mod tests {
             let mut found = vec![0; message.len()];
             connection.read_exact(&mut found).await.unwrap();
             // time is paused, so it jumps to the earliest timer
-            let next = tokio::time::timeout(OPENING_TIMEOUT * 3, connection.read_u8()).await;
+            let next = tokio::time::timeout(PREFACE_TIMEOUT * 3, connection.read_u8()).await;
             assert_eq!(next.is_err(), stays_open, "{message:?}: {next:?}");
         }
     }

@@ -41,20 +41,20 @@ pub trait Metrics: fmt::Debug + Send + Sync + 'static {
 /// Never fails in practice, because the text is written to memory.
 pub fn exposition(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Collected(StandardMetrics::read())));
+    registry.register_collector(Box::new(MetricsCollector(StandardMetrics::read())));
     let own = registry.sub_registry_with_prefix(PREFIX);
-    own.register_collector(Box::new(Collected(ProcessMetrics::read(role, health.process().identity()))));
-    own.register_collector(Box::new(Collected(HealthMetrics::read(health))));
-    own.register_collector(Box::new(Collected(metrics)));
+    own.register_collector(Box::new(MetricsCollector(ProcessMetrics::read(role, health.process().identity()))));
+    own.register_collector(Box::new(MetricsCollector(HealthMetrics::read(health))));
+    own.register_collector(Box::new(MetricsCollector(metrics)));
     let mut exposition = String::new();
     text::encode(&mut exposition, &registry)?;
     Ok(exposition)
 }
 
 #[derive(Debug)]
-struct Collected<M>(M);
+struct MetricsCollector<M>(M);
 
-impl<M: Metrics> Collector for Collected<M> {
+impl<M: Metrics> Collector for MetricsCollector<M> {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.0.write(&mut MetricsWriter::new(encoder))
     }

@@ -147,14 +147,14 @@ fn filter(text: &str) -> Result<EnvFilter, ParseError> {
 }
 
 /// The beginning of the standard library's panic message when printing fails.
-const PRINT_FAILED: &str = "failed printing to std";
+const PRINT_FAILURE_PREFIX: &str = "failed printing to std";
 
 /// Logs a panic and aborts the process before it can do harm, because a panic is a bug. There is one exception: when printing
 /// fails, for example because `head` has closed the pipe, the process just exits.
 pub fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let text = panic.payload().downcast_ref::<String>();
-        match text.filter(|text| text.starts_with(PRINT_FAILED)) {
+        match text.filter(|text| text.starts_with(PRINT_FAILURE_PREFIX)) {
             Some(text) if text.contains("Broken pipe") => std::process::exit(0),
             Some(text) => {
                 // For example a full disk. Standard error may still work.

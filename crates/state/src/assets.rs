@@ -15,7 +15,7 @@ use storage::Table;
 use super::tables::View;
 use super::{LedgerState, StateFault, first_use};
 
-const ASSET: &[u8] = b"asset";
+const ASSET_KEY_PREFIX: &[u8] = b"asset";
 
 /// An asset's description, and whether the asset was used before it was described.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub struct AssetRecord {
 }
 
 fn prefix(asset: &AssetType) -> Vec<u8> {
-    [ASSET, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
+    [ASSET_KEY_PREFIX, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
 pub(super) fn key(asset: &AssetType, sequence: Sequence) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub(super) fn key(asset: &AssetType, sequence: Sequence) -> Vec<u8> {
 
 /// If `key` is the `Meta` key of a description, returns the prefix shared by all descriptions of that asset.
 pub(super) fn prefix_of(key: &[u8]) -> Option<&[u8]> {
-    key.split_last_chunk::<8>().map(|(prefix, _place)| prefix).filter(|prefix| prefix.starts_with(ASSET))
+    key.split_last_chunk::<8>().map(|(prefix, _place)| prefix).filter(|prefix| prefix.starts_with(ASSET_KEY_PREFIX))
 }
 
 impl LedgerState {
@@ -68,7 +68,7 @@ impl View<'_> {
             return place
                 .zip(AssetDescription::try_from_slice(row).ok())
                 .map(Some)
-                .ok_or(StateFault::Row("meta/asset"));
+                .ok_or(StateFault::UnreadableRow("meta/asset"));
         }
         // the oldest overlay comes last
         Ok(self.overlays().filter_map(|overlay| overlay.descriptions.get(asset)).last().cloned())

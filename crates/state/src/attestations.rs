@@ -30,7 +30,7 @@ use super::{CoreRow, LedgerState, ProofGap, StateFault};
 /// at most one pattern per transaction, and a pattern's hash is shorter than a transaction.
 pub const ATTESTATION_BYTES_MAX: usize = Limits::V1.bundle_bytes_max;
 /// The maximum number of attestations in one response.
-pub const PAGE_MAX: usize = 1_000;
+pub const PAGE_ATTESTATIONS_MAX: usize = 1_000;
 /// The maximum total size of the attestations in one response. Even hex-encoded, this stays below the response size
 /// that clients accept (32 MiB).
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -42,9 +42,9 @@ const _: () = assert!(ATTESTATION_BYTES_MAX <= PAGE_BYTES_MAX);
 const ROWS_PER_SCAN: usize = 1_024;
 
 /// Key prefix of the rows that map an attestation's number to the attestation.
-const BY_NUMBER: u8 = 0;
+const BY_NUMBER_PREFIX: u8 = 0;
 /// Key prefix of the index rows that map an attestation's last batch and prover to its number.
-const BY_BATCH: u8 = 1;
+const BY_BATCH_PREFIX: u8 = 1;
 
 /// Why an attestation is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +63,7 @@ pub enum AttestationRefusal {
         "the attestation begins with batch {first}, but this prover's next attestation must begin with {expected} and \
          have the predecessor {predecessor}"
     )]
-    NotNext {
+    OutOfSequence {
         /// The first batch that the attestation covers.
         first: u64,
         /// The batch after the prover's last attestation.
@@ -78,7 +78,7 @@ pub enum AttestationRefusal {
     TooManyRanges,
     /// The attestation covers batches that do not exist yet.
     #[error("the attestation covers batches up to {last}, but the ledger ends with {newest}")]
-    Ahead {
+    AheadOfLedger {
         /// The last batch that the attestation covers.
         last: u64,
         /// The ledger's newest batch.
@@ -171,7 +171,7 @@ pub struct ProofProgress {
 }
 
 /// An attestation that was admitted, and the rows that store it.
-pub(super) struct Admitted {
+pub(super) struct AdmittedAttestation {
     pub(super) prover: Party,
     pub(super) progress: ProverProgress,
     pub(super) first_batch: u64,
@@ -185,7 +185,7 @@ pub(super) struct Admitted {
 
 impl Proofs {
     /// Records an admitted attestation.
-    pub(super) fn record(&mut self, admitted: &Admitted) {
+    pub(super) fn record(&mut self, admitted: &AdmittedAttestation) {
         assert_eq!(admitted.progress.number, self.count + 1, "attestations are numbered without a gap");
         self.count = admitted.progress.number;
         self.provers.insert(admitted.prover, admitted.progress.clone());
@@ -227,7 +227,7 @@ pub(super) fn admit(
     view: &View<'_>,
     identity: &LedgerIdentity,
     bytes: &[u8],
-) -> Result<Result<Admitted, AttestationRefusal>, StateFault> {
+) -> Result<Result<AdmittedAttestation, AttestationRefusal>, StateFault> {
     let core = &view.memory.core;
     let attestation = match decide(core, identity, bytes) {
         Ok(attestation) => attestation,
@@ -272,7 +272,15 @@ pub(super) fn admit(
     };
     let rows =
         [(number_key(number), bytes.to_vec()), (batch_key(last_batch, Some(prover)), number.to_be_bytes().to_vec())];
-    Ok(Ok(Admitted { prover: *prover, progress, first_batch, last_batch, is_proof, raised: alarm, rows }))
+    Ok(Ok(AdmittedAttestation {
+        prover: *prover,
+        progress,
+        first_batch,
+        last_batch,
+        is_proof,
+        raised: alarm,
+        rows,
+    }))
 }
 
 fn decide(core: &CoreRow, identity: &LedgerIdentity, bytes: &[u8]) -> Result<Attestation, AttestationRefusal> {
@@ -305,10 +313,10 @@ fn decide(core: &CoreRow, identity: &LedgerIdentity, bytes: &[u8]) -> Result<Att
         }
     };
     if !is_next && !is_planted(Flaw::AttestationLinkUnchecked) {
-        return Err(AttestationRefusal::NotNext { first: statement.first_batch, expected, predecessor });
+        return Err(AttestationRefusal::OutOfSequence { first: statement.first_batch, expected, predecessor });
     }
     if statement.last_batch > head.batch {
-        return Err(AttestationRefusal::Ahead { last: statement.last_batch, newest: head.batch });
+        return Err(AttestationRefusal::AheadOfLedger { last: statement.last_batch, newest: head.batch });
     }
     Ok(attestation)
 }
@@ -346,21 +354,23 @@ fn contradiction(view: &View<'_>, attestation: &Attestation) -> Result<Option<St
 }
 
 fn number_key(number: u64) -> Vec<u8> {
-    [&[BY_NUMBER], number.to_be_bytes().as_slice()].concat()
+    [&[BY_NUMBER_PREFIX], number.to_be_bytes().as_slice()].concat()
 }
 
 fn batch_key(last_batch: u64, prover: Option<&Party>) -> Vec<u8> {
     let prover = prover.map(Party::as_bytes).map(<[u8; 32]>::as_slice).unwrap_or_default();
-    [&[BY_BATCH], last_batch.to_be_bytes().as_slice(), prover].concat()
+    [&[BY_BATCH_PREFIX], last_batch.to_be_bytes().as_slice(), prover].concat()
 }
 
 fn read_batch_key(key: &[u8]) -> Option<(u64, Party)> {
-    let (last_batch, prover) = key.strip_prefix(&[BY_BATCH])?.split_first_chunk::<8>()?;
+    let (last_batch, prover) = key.strip_prefix(&[BY_BATCH_PREFIX])?.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*last_batch), Party::from_bytes(prover.try_into().ok()?)))
 }
 
 fn read_number(value: &[u8]) -> Result<u64, StateFault> {
-    Ok(u64::from_be_bytes(value.try_into().map_err(|_reason| StateFault::Row("attestations (number)"))?))
+    Ok(u64::from_be_bytes(
+        value.try_into().map_err(|_reason| StateFault::UnreadableRow("attestations (number)"))?,
+    ))
 }
 
 /// Reads the rows of the batch index with keys in `from..end`, stopping after about `limit` rows.
@@ -373,7 +383,7 @@ fn rows_by_batch(
     let mut rows = Vec::new();
     let mut next = from;
     while rows.len() < limit {
-        let page = kv.scan(Table::Attestations, &[BY_BATCH], &next, ROWS_PER_SCAN)?;
+        let page = kv.scan(Table::Attestations, &[BY_BATCH_PREFIX], &next, ROWS_PER_SCAN)?;
         let more = page.last().filter(|(key, _)| page.len() == ROWS_PER_SCAN && key[..] < *end);
         let more = more.map(|(key, _)| [key.as_ref(), &[0]].concat());
         rows.extend(page.into_iter().filter(|(key, _)| key[..] < *end));
@@ -395,7 +405,7 @@ pub(super) struct AttestationRetention {
 impl AttestationRetention {
     /// Returns whether an attestation row or batch index row is retained.
     pub(super) fn retains(self, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
-        let number = read_number(key.strip_prefix(&[BY_NUMBER]).unwrap_or(value))?;
+        let number = read_number(key.strip_prefix(&[BY_NUMBER_PREFIX]).unwrap_or(value))?;
         Ok(last_batch_of(key, value)? >= self.first_batch || number > self.last_released)
     }
 
@@ -418,7 +428,7 @@ impl View<'_> {
             return Ok(Some(*root));
         }
         let row = self.store.get(Table::Heads, &codec::head_key(size, batch))?;
-        row.map(|root| root.as_ref().try_into().map_err(|_reason| StateFault::Row("heads"))).transpose()
+        row.map(|root| root.as_ref().try_into().map_err(|_reason| StateFault::UnreadableRow("heads"))).transpose()
     }
 
     fn attestation(&self, number: u64) -> Result<Option<Arc<Attestation>>, StateFault> {
@@ -428,7 +438,7 @@ impl View<'_> {
             let row = if recent.is_some() { recent } else { kv.get(Table::Attestations, &key)? };
             row.map(|row| Attestation::try_from_slice(&row).map(Arc::new))
                 .transpose()
-                .map_err(|_reason| StateFault::Row("attestations"))
+                .map_err(|_reason| StateFault::UnreadableRow("attestations"))
         })
     }
 
@@ -455,7 +465,7 @@ impl View<'_> {
         // of range
         let (mut covering, mut beyond) = (Vec::new(), BTreeSet::new());
         for (key, row) in rows {
-            let (last_batch, prover) = read_batch_key(&key).ok_or(StateFault::Row("attestations (key)"))?;
+            let (last_batch, prover) = read_batch_key(&key).ok_or(StateFault::UnreadableRow("attestations (key)"))?;
             if last_batch < last || beyond.insert(prover) {
                 covering.push((prover, read_number(&row)?));
             }
@@ -512,12 +522,12 @@ impl LedgerState {
     /// Returns the encoded attestations and their numbers, starting at number `from` (the first is 1). The result has
     /// at most `limit` attestations and 8 MiB. Pruned attestations are omitted.
     pub fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, StateFault> {
-        let limit = limit.min(PAGE_MAX);
+        let limit = limit.min(PAGE_ATTESTATIONS_MAX);
         self.query(|view| {
             let from = number_key(from);
             let mut found = BTreeMap::new();
             for overlay in view.overlays() {
-                let recent = overlay.attestations.range(from.clone()..vec![BY_BATCH]);
+                let recent = overlay.attestations.range(from.clone()..vec![BY_BATCH_PREFIX]);
                 found.extend(recent.take(limit).map(|(key, value)| (key.clone(), value.clone())));
             }
             // stored attestations have lower numbers than those that are only in memory
@@ -543,7 +553,7 @@ impl LedgerState {
 fn stored_page(kv: &dyn storage::KvStore, mut from: Vec<u8>, limit: usize) -> Result<Vec<(Bytes, Bytes)>, StateFault> {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while rows.len() < limit && bytes < PAGE_BYTES_MAX {
-        let stored = kv.scan(Table::Attestations, &[BY_NUMBER], &from, ATTESTATIONS_PER_SCAN)?;
+        let stored = kv.scan(Table::Attestations, &[BY_NUMBER_PREFIX], &from, ATTESTATIONS_PER_SCAN)?;
         let Some((last, _)) = stored.last() else { break };
         from = [last.as_ref(), &[0]].concat();
         bytes += stored.iter().map(|(_, value)| value.len()).sum::<usize>();
@@ -555,5 +565,8 @@ fn stored_page(kv: &dyn storage::KvStore, mut from: Vec<u8>, limit: usize) -> Re
 /// The last batch that the attestation of a row covers.
 fn last_batch_of(key: &[u8], value: &[u8]) -> Result<u64, StateFault> {
     let in_value = || Some(Attestation::try_from_slice(value).ok()?.findings.statement.last_batch);
-    read_batch_key(key).map(|(last_batch, _)| last_batch).or_else(in_value).ok_or(StateFault::Row("attestations"))
+    read_batch_key(key)
+        .map(|(last_batch, _)| last_batch)
+        .or_else(in_value)
+        .ok_or(StateFault::UnreadableRow("attestations"))
 }

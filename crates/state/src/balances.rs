@@ -55,8 +55,10 @@ impl BalanceScan {
         let mut until = page.head.batch;
         while let Some((read_at, last)) = self.pages.pop() {
             for number in read_at + 1..=until {
-                let update =
-                    state.batch(number)?.ok_or(StateFault::Row("batches (missing)"))?.update(state.limits())?;
+                let update = state
+                    .batch(number)?
+                    .ok_or(StateFault::UnreadableRow("batches (missing)"))?
+                    .update(state.limits())?;
                 let consumed = update.consumed.iter().map(|(output, _)| (output, false));
                 for (output, is_created) in update.created.iter().map(|output| (output, true)).chain(consumed) {
                     let key = OwnerKey::of(output);

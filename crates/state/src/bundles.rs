@@ -14,7 +14,7 @@ use ledger::protocol::Protocol;
 use ledger::view::{LedgerView, ViewFault};
 use ledger::{BundleDigest, Head, LogTime};
 
-use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, Memory, StateFault};
+use super::{AppliedEntry, BatchRecord, CoreRow, EntryResult, LedgerState, MemoryState, StateFault};
 
 /// Everything that a bundle changes.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl LedgerState {
                 let bundle = bundle::unpack(&certified.bundle, &self.limits).ok();
                 let bundle = Some(BundleDigest::of(bundle.as_deref().unwrap_or(&certified.bundle)));
                 let head = self.write_position(position);
-                return Ok(AppliedEntry { bundle, result: EntryResult::PassedOver(fault), head });
+                return Ok(AppliedEntry { bundle, result: EntryResult::NotAdmitted(fault), head });
             }
         };
         let log_time = next_log_time(&self.read().core, stamped);
@@ -111,7 +111,7 @@ pub(super) fn next_log_time(core: &CoreRow, stamped: LogTime) -> LogTime {
     }
 }
 
-impl Memory {
+impl MemoryState {
     pub(super) fn install(
         &mut self,
         BundleEffects { batch: effects, policies, were_pending }: BundleEffects,

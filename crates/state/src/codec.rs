@@ -33,20 +33,20 @@ impl PartialOrd for OwnerKey {
 }
 
 /// Kinds of contract in [`OwnerKey`].
-const POSITION: u8 = 0;
-const GRANT: u8 = 1;
-const ALLOCATION: u8 = 2;
+const KIND_POSITION: u8 = 0;
+const KIND_GRANT: u8 = 1;
+const KIND_ALLOCATION: u8 = 2;
 /// The contract kind of a position with a quantity of zero or less. A separate kind lets commands select positive
 /// positions without scanning an unbounded number of debts.
-const DEBT: u8 = 3;
+const KIND_DEBT: u8 = 3;
 
 impl OwnerKey {
     pub(super) fn of(output: &LiveOutput) -> Self {
         let kind = match output.contract {
-            Contract::Position(held) if held.quantity.is_positive() => POSITION,
-            Contract::Position(_) => DEBT,
-            Contract::Grant(_) => GRANT,
-            Contract::Allocation(_) => ALLOCATION,
+            Contract::Position(held) if held.quantity.is_positive() => KIND_POSITION,
+            Contract::Position(_) => KIND_DEBT,
+            Contract::Grant(_) => KIND_GRANT,
+            Contract::Allocation(_) => KIND_ALLOCATION,
         };
         Self::new(&prefix(&output.contract.holder(), &output.contract.asset(), kind), &output.id)
     }
@@ -71,7 +71,7 @@ impl OwnerKey {
 
     /// Whether the output is an allocation.
     pub(super) const fn is_allocation(&self) -> bool {
-        self.0[PREFIX_BYTES - 1] == ALLOCATION
+        self.0[PREFIX_BYTES - 1] == KIND_ALLOCATION
     }
 
     pub(super) const fn as_bytes(&self) -> &[u8] {
@@ -108,24 +108,24 @@ fn prefix(holder: &Party, asset: &AssetType, kind: u8) -> OwnerPrefix {
 
 /// Key prefix of an owner's positive positions in one asset.
 pub(super) fn positions_prefix(owner: &Party, asset: &AssetType) -> OwnerPrefix {
-    prefix(owner, asset, POSITION)
+    prefix(owner, asset, KIND_POSITION)
 }
 
 /// The stored form of an unspent output: a value of the `Live` table.
 #[derive(BorshSerialize, BorshDeserialize)]
-struct LiveRow {
+struct UnspentRow {
     origin: Origin,
     sequence: u64,
     contract: Contract,
 }
 
 pub(super) fn append_live(value: &mut Vec<u8>, output: &LiveOutput) {
-    let row = LiveRow { origin: output.origin, sequence: output.place.sequence.get(), contract: output.contract };
+    let row = UnspentRow { origin: output.origin, sequence: output.place.sequence.get(), contract: output.contract };
     ledger::identifier::append_canonical_bytes(value, &row);
 }
 
 pub(super) fn read_live(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
-    let row = LiveRow::try_from_slice(value).ok()?;
+    let row = UnspentRow::try_from_slice(value).ok()?;
     let place = Place { sequence: Sequence::new(row.sequence), index: row.origin.index };
     Some(LiveOutput { id, origin: row.origin, place, contract: row.contract })
 }
@@ -176,20 +176,20 @@ impl SpentKey {
 /// Identifies a consumed output within a row of the `Spent` table by its index and a prefix of its id. The prefix
 /// distinguishes it from forged outputs with the same origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct SpentMark {
+pub(super) struct SpentOutputRef {
     pub(super) index: u16,
     id: [u8; 8],
 }
 
-const SPENT_MARK_BYTES: usize = 2 + 8;
+const SPENT_OUTPUT_REF_BYTES: usize = 2 + 8;
 
-impl SpentMark {
+impl SpentOutputRef {
     pub(super) fn new(index: u16, id: &OutputId) -> Self {
         Self { index, id: *id.as_bytes().first_chunk().expect("an id has 32 bytes") }
     }
 
-    fn encode(self) -> [u8; SPENT_MARK_BYTES] {
-        let mut bytes = [0; SPENT_MARK_BYTES];
+    fn encode(self) -> [u8; SPENT_OUTPUT_REF_BYTES] {
+        let mut bytes = [0; SPENT_OUTPUT_REF_BYTES];
         let (index, id) = bytes.split_at_mut(2);
         index.copy_from_slice(&self.index.to_be_bytes());
         id.copy_from_slice(&self.id);
@@ -198,15 +198,15 @@ impl SpentMark {
 }
 
 /// Value of `Spent`: the spending transaction, and the outputs that it consumed.
-pub(super) fn append_spent(value: &mut Vec<u8>, winner: &TransactionId, outputs: impl Iterator<Item = SpentMark>) {
+pub(super) fn append_spent(value: &mut Vec<u8>, winner: &TransactionId, outputs: impl Iterator<Item = SpentOutputRef>) {
     value.extend_from_slice(winner.as_bytes());
     outputs.for_each(|output| value.extend_from_slice(&output.encode()));
 }
 
 /// Decodes a value of the `Spent` table. Returns the spending transaction, and whether it consumed `output`.
-pub(super) fn read_spent(value: &[u8], output: SpentMark) -> Option<(TransactionId, bool)> {
+pub(super) fn read_spent(value: &[u8], output: SpentOutputRef) -> Option<(TransactionId, bool)> {
     let (winner, rest) = value.split_first_chunk::<32>()?;
-    let (outputs, left_over) = rest.as_chunks::<SPENT_MARK_BYTES>();
+    let (outputs, left_over) = rest.as_chunks::<SPENT_OUTPUT_REF_BYTES>();
     left_over.is_empty().then(|| (TransactionId::from_bytes(*winner), outputs.contains(&output.encode())))
 }
 
@@ -223,10 +223,10 @@ pub(super) fn append_transaction(value: &mut Vec<u8>, sequence: Sequence, batch:
     ledger::identifier::append_canonical_bytes(value, outcome);
 }
 
-pub(super) const PLACES_BYTES: usize = 16;
+pub(super) const LOCATION_BYTES: usize = 16;
 
 /// Encodes the log position and batch number that start a value of the `Transactions` table.
-pub(super) fn places(sequence: Sequence, batch: u64) -> [u8; PLACES_BYTES] {
+pub(super) fn places(sequence: Sequence, batch: u64) -> [u8; LOCATION_BYTES] {
     pair(sequence.get(), batch)
 }
 

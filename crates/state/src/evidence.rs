@@ -15,21 +15,21 @@ use ledger::Party;
 use ledger::coverage::BatchSet;
 use ledger::protocol::Protocol;
 
-use super::attestations::{Admitted, ProverProgress};
-use super::retained_references::FirstWhole;
+use super::attestations::{AdmittedAttestation, ProverProgress};
+use super::retained_references::FirstRetainedBatch;
 use super::{CoreRow, LedgerState};
 
 /// The maximum number of deferred pruning steps, which covers eight retention periods. In a longer outage, neighbouring
 /// steps are merged.
-const DEFERRED_MAX: usize = 256;
+const DEFERRED_STEPS_MAX: usize = 256;
 
 /// The boundary before which evidence is pruned, and the state that holds that boundary back.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct EvidenceRetention {
-    boundary: FirstWhole,
+    boundary: FirstRetainedBatch,
     /// Deferred pruning steps, oldest first. Each pairs the batch that advanced the start of history with the new
     /// start.
-    deferred: VecDeque<(u64, FirstWhole)>,
+    deferred: VecDeque<(u64, FirstRetainedBatch)>,
     /// Ranges of batches (first and last) that are pruned only as a whole. Each ends with the batch that was newest when the range
     /// was added, so its batches get one more retention period.
     grace: Vec<(u64, u64)>,
@@ -58,7 +58,7 @@ pub struct ProofGap {
 
 impl EvidenceRetention {
     /// Returns whether the evidence boundary, the deferred steps and `history` are in ascending order.
-    pub(super) fn leads_to(&self, history: FirstWhole) -> bool {
+    pub(super) fn leads_to(&self, history: FirstRetainedBatch) -> bool {
         [self.boundary].into_iter().chain(self.deferred.iter().map(|(_, step)| *step)).chain([history]).is_sorted()
     }
 
@@ -82,14 +82,14 @@ impl EvidenceRetention {
     }
 
     /// The latest deferred step that is allowed once this batch is attested and archived.
-    fn step_allowed_by(&self, reached_batch: u64) -> Option<FirstWhole> {
+    fn step_allowed_by(&self, reached_batch: u64) -> Option<FirstRetainedBatch> {
         let due = self.deferred.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
         due.map(|(_, step)| *step)
             .find(|step| !self.grace.iter().any(|(first, last)| *first < step.batch && step.batch <= *last))
     }
 
     /// Moves the boundary, and drops the pruned parts of the gaps, which can never be proved.
-    fn move_to(&mut self, boundary: FirstWhole) {
+    fn move_to(&mut self, boundary: FirstRetainedBatch) {
         assert!(boundary >= self.boundary, "pruned evidence does not come back");
         self.boundary = boundary;
         self.deferred.retain(|(_, step)| *step > boundary);
@@ -103,7 +103,7 @@ impl EvidenceRetention {
 
 impl CoreRow {
     /// The first batch whose evidence is retained.
-    pub(super) fn evidence_boundary(&self) -> FirstWhole {
+    pub(super) fn evidence_boundary(&self) -> FirstRetainedBatch {
         self.evidence.as_ref().map_or(self.history.beginning().into(), |evidence| evidence.boundary)
     }
 
@@ -137,7 +137,7 @@ impl CoreRow {
     /// Records that this batch has moved the beginning of history.
     pub(super) fn defer_pruning(&mut self, batch: u64) {
         let Some(EvidenceRetention { deferred, .. }) = &mut self.evidence else { return };
-        if deferred.len() >= DEFERRED_MAX {
+        if deferred.len() >= DEFERRED_STEPS_MAX {
             // leaving out a step only retains evidence for longer
             *deferred = deferred.iter().copied().step_by(2).collect();
         }
@@ -146,8 +146,8 @@ impl CoreRow {
     }
 
     /// Records an admitted attestation, and releases the evidence that is no longer needed.
-    pub(super) fn record_attestation(&mut self, admitted: &Admitted) {
-        let Admitted { prover, first_batch, last_batch, is_proof, .. } = *admitted;
+    pub(super) fn record_attestation(&mut self, admitted: &AdmittedAttestation) {
+        let AdmittedAttestation { prover, first_batch, last_batch, is_proof, .. } = *admitted;
         if let Some(coverage) =
             self.coverage.as_mut().filter(|_| is_proof && admitted.progress.first_unproved().is_none())
         {

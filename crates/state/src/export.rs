@@ -14,7 +14,7 @@ use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{Hash, Head, Limits, TermsId};
 use storage::{DetachedTables, Table};
 
-use super::retained_references::{FIRST_WHOLE, Remnants};
+use super::retained_references::{FIRST_RETAINED_BATCH_KEY, RetainedReferences};
 use super::{CoreRow, Proofs, StateFault, StatePart, assets, codec, lock, parts, prune, tables};
 
 /// A chunk ends with the row that brings its keys and values to this many bytes. Part of the format.
@@ -58,7 +58,7 @@ pub(super) struct RowChunk {
 
 /// An export of the state at one log position. The export is hashed in short steps, after which its chunks can be read.
 #[derive(Debug)]
-pub struct StateCopy {
+pub struct StateExport {
     tables: Box<dyn DetachedTables>,
     core: CoreRow,
     limits: Limits,
@@ -88,7 +88,7 @@ struct ScannedChunk {
     scanned_bytes: usize,
 }
 
-impl StateCopy {
+impl StateExport {
     pub(super) fn open(
         tables: Box<dyn DetachedTables>,
         identity: &LedgerIdentity,
@@ -173,11 +173,12 @@ impl StateCopy {
             Ok(row.and_then(|row| codec::read_transaction(&row)).map(|(place, _)| place))
         };
         let (remembered, kept) = (self.core.remembered_from(), self.core.history.beginning());
-        let mut remnants = Remnants::after(get(Table::Meta, FIRST_WHOLE)?.as_deref(), remembered)?;
+        let mut remnants =
+            RetainedReferences::after(get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), remembered)?;
         let mut bytes = 0;
         while remnants.first_whole(remembered).batch < kept.batch && bytes < CHUNK_BYTES {
             let row = get(Table::Batches, &remnants.first_whole(remembered).batch.to_be_bytes())?;
-            let row = row.ok_or(StateFault::Row("batches (missing)"))?;
+            let row = row.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
             remnants.add(&tables::read_batch(&row)?, self.core.references.as_ref(), &claimed_at, &self.limits)?;
             bytes += row.len();
         }
@@ -187,9 +188,9 @@ impl StateCopy {
             if is_last {
                 let mut row = Vec::new();
                 CoreRow { position: None, proofs: Proofs::default(), ..self.core.clone() }.append(&mut row);
-                changes.put(Table::Meta, tables::CORE, &row);
-                changes.put(Table::Meta, parts::POSITION, &canonical_bytes(&self.core.position));
-                changes.put(Table::Meta, parts::PROOFS, &canonical_bytes(&self.core.proofs));
+                changes.put(Table::Meta, tables::CORE_KEY, &row);
+                changes.put(Table::Meta, parts::POSITION_KEY, &canonical_bytes(&self.core.position));
+                changes.put(Table::Meta, parts::PROOFS_KEY, &canonical_bytes(&self.core.proofs));
             }
         })?;
         Ok(is_last)
@@ -232,5 +233,5 @@ impl StateCopy {
 }
 
 fn scratch_key(place: usize) -> Vec<u8> {
-    [parts::SCRATCH, &place.to_be_bytes()].concat()
+    [parts::SCRATCH_PREFIX, &place.to_be_bytes()].concat()
 }

@@ -26,9 +26,9 @@ use super::query::StoreReader;
 use super::tables::{self, View};
 use super::{CoreRow, StateFault, codec, proposals};
 
-const USED: &[u8] = b"used";
-const REFLECTED: &[u8] = b"uses-reflected";
-const GAP: &[u8] = b"uses-gap";
+const FIRST_USE_PREFIX: &[u8] = b"used";
+const INDEXED_HEAD_KEY: &[u8] = b"uses-reflected";
+const GAP_KEY: &[u8] = b"uses-gap";
 
 /// The earliest log position at which each asset occurs in a set of outputs.
 #[derive(Debug, Default)]
@@ -70,21 +70,21 @@ impl FirstUseRows {
         for (key, first) in &self.0 {
             changes.put(Table::Meta, key, &canonical_bytes(first));
         }
-        changes.put(Table::Meta, REFLECTED, &canonical_bytes(&(head.batch, head.size)));
+        changes.put(Table::Meta, INDEXED_HEAD_KEY, &canonical_bytes(&(head.batch, head.size)));
     }
 }
 
 fn key(asset: &AssetType) -> Vec<u8> {
-    [USED, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
+    [FIRST_USE_PREFIX, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
 /// Returns whether a key of the `Meta` table belongs to the first-use index.
 pub(super) fn owns(key: &[u8]) -> bool {
-    key.starts_with(USED) || key == REFLECTED || key == GAP
+    key.starts_with(FIRST_USE_PREFIX) || key == INDEXED_HEAD_KEY || key == GAP_KEY
 }
 
 fn decode<T: BorshDeserialize>(row: &[u8]) -> Result<T, StateFault> {
-    T::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/used"))
+    T::try_from_slice(row).map_err(|_reason| StateFault::UnreadableRow("meta/used"))
 }
 
 fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Option<T>, StateFault> {
@@ -93,20 +93,20 @@ fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Optio
 
 /// Returns the range of log positions that were pruned before they were indexed, in which first uses may be missing.
 pub(super) fn gap(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
-    Ok(read::<(Sequence, Sequence)>(store, GAP)?.map(|(start, end)| start..end))
+    Ok(read::<(Sequence, Sequence)>(store, GAP_KEY)?.map(|(start, end)| start..end))
 }
 
 /// Brings the first-use index up to date with the batches that it does not reflect yet. `core` must be the core row
 /// stored in `kv`.
 pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
     let (head, beginning) = (core.commitments.head(), core.history.beginning());
-    let (reflected, size): (u64, Sequence) = read(StoreReader::direct(kv), REFLECTED)?.unwrap_or_default();
+    let (reflected, size): (u64, Sequence) = read(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();
     if reflected == head.batch {
         return Ok(());
     }
     let mut uses = FirstUses::default();
     for number in beginning.batch.max(reflected + 1)..=head.batch {
-        let row = kv.get(Table::Batches, &number.to_be_bytes())?.ok_or(StateFault::Row("batches (void)"))?;
+        let row = kv.get(Table::Batches, &number.to_be_bytes())?.ok_or(StateFault::UnreadableRow("batches (void)"))?;
         let update = tables::read_batch(&row)?.update(limits)?;
         update.consumed.iter().map(|(output, _)| output).chain(&update.created).for_each(|output| uses.add(output));
     }
@@ -114,15 +114,15 @@ pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Res
     if size < beginning.sequence {
         widened = Some((gap(StoreReader::direct(kv))?.map_or(size, |earlier| earlier.start), beginning.sequence));
         proposals::scan(kv, Table::Live, &[], &mut |key, row| {
-            let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::Row("live (key)"))?;
-            uses.add(&codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::Row("live"))?);
+            let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
+            uses.add(&codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?);
             Ok(())
         })?;
     }
     let rows = uses.new_rows(kv)?;
     kv.write(WriteOptions::default(), &|changes| {
         rows.emit(head, changes);
-        widened.iter().for_each(|gap| changes.put(Table::Meta, GAP, &canonical_bytes(gap)));
+        widened.iter().for_each(|gap| changes.put(Table::Meta, GAP_KEY, &canonical_bytes(gap)));
     })?;
     Ok(kv.sync()?)
 }

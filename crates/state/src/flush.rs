@@ -11,10 +11,10 @@ use seams::stages::Stage;
 use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
 
 use super::overlay::Overlay;
-use super::retained_references::Remnants;
+use super::retained_references::RetainedReferences;
 use super::{
-    DurableState, FlushSize, Flushed, LedgerState, OverlayMetrics, Sealed, StateFault, lock, percent, proposals, prune,
-    tables,
+    DurableState, FlushSize, FlushedOverlay, FrozenChanges, LedgerState, OverlayMetrics, StateFault, lock, percent,
+    proposals, prune, tables,
 };
 
 /// A background flush is paced to finish when the new overlay has reached this percentage of the flush threshold.
@@ -113,13 +113,13 @@ impl LedgerState {
         // to be written
         let retention = self.read().next_flushed().attestation_retention();
         let deletions = prune::Deletions::find(&*self.kv, retention)?;
-        let remnants = Remnants::find(self)?;
+        let remnants = RetainedReferences::find(self)?;
         let (overlay, core, before, is_sealed, stored_ids) = {
             let mut memory = self.write();
             let is_sealed = memory.sealed.is_some();
-            let Sealed { changes, core } = memory.sealed.take().unwrap_or_else(|| memory.cut());
+            let FrozenChanges { changes, core } = memory.sealed.take().unwrap_or_else(|| memory.cut());
             let overlay = Arc::new(changes);
-            let flushed = Flushed { changes: Arc::clone(&overlay), stored: false, read_fault: None };
+            let flushed = FlushedOverlay { changes: Arc::clone(&overlay), stored: false, read_fault: None };
             let before = memory.flushed.replace(flushed);
             memory.generation = Arc::default();
             (overlay, core, before, is_sealed, Arc::clone(&memory.stored_ids))
@@ -184,7 +184,7 @@ impl LedgerState {
             remembered.sequence,
         )?;
         if is_sealed {
-            self.keep_copy(self.copy(DetachedContent::Present)?);
+            self.keep_copy(self.copy(DetachedContent::Current)?);
         } else if paced {
             let _activity = Stage::Compaction.activity("rebuilding the history filter");
             let is_awaited = || self.flush_waiters.load(Ordering::Relaxed) > 0 || self.memory_percent() >= 100;

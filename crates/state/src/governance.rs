@@ -27,7 +27,7 @@ use super::query::{ReadKey, read_all};
 use super::{CoreRow, CoverageSettings, LedgerState, StateFault};
 
 /// The maximum number of signed changes in one response.
-pub const PAGE_MAX: usize = 64;
+pub const PAGE_CHANGES_MAX: usize = 64;
 
 /// The settings that the governors signed most recently, and the number of signed changes so far.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
@@ -257,7 +257,8 @@ impl LedgerState {
                 Some(signed) => Ok(signed.clone()),
                 None => view.store.load(ReadKey::Derived("signed change", key(number)), move |kv| {
                     let row = kv.get(Table::Meta, &key(number))?;
-                    row.and_then(|row| SignedChange::try_from_slice(&row).ok()).ok_or(StateFault::Row("meta/change"))
+                    row.and_then(|row| SignedChange::try_from_slice(&row).ok())
+                        .ok_or(StateFault::UnreadableRow("meta/change"))
                 }),
             };
             read_all((first.max(1)..=last).take(count).map(read))

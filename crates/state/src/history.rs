@@ -118,22 +118,22 @@ impl LedgerState {
             Intent::Command(Command::Transfer { .. }) => Vec::new(),
         };
         let found = revealed.into_iter().find(|revealed| revealed.id() == *terms);
-        Ok(Some((found.ok_or(StateFault::Row("transactions (terms)"))?, settled_by)))
+        Ok(Some((found.ok_or(StateFault::UnreadableRow("transactions (terms)"))?, settled_by)))
     }
 
     fn decoded(&self, batch: &BatchRecord, position: usize) -> Result<ReceivedTransaction, StateFault> {
         let bytes = batch.transaction_bytes(position, &self.limits);
         let received = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
-        received.ok_or(StateFault::Row("batches (transaction)"))
+        received.ok_or(StateFault::UnreadableRow("batches (transaction)"))
     }
 
     fn locate(&self, name: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
         self.query(|view| {
             let Some((sequence, number)) = view.transaction(name)? else { return Ok(None) };
-            let batch = view.batch(number)?.ok_or(StateFault::Row("batches (missing)"))?;
+            let batch = view.batch(number)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
             let first = batch.records.first().map(|record| record.sequence.get()).unwrap_or_default();
             let position =
-                usize::try_from(sequence.get() - first).map_err(|_reason| StateFault::Row("transactions"))?;
+                usize::try_from(sequence.get() - first).map_err(|_reason| StateFault::UnreadableRow("transactions"))?;
             Ok(Some((batch, position)))
         })
     }
@@ -212,7 +212,8 @@ impl LedgerState {
             let more = keys.len() > limit;
             keys.truncate(limit);
             let next = keys.last().filter(|_| more).copied().map(HoldingsCursor);
-            let output = |key: &OwnerKey| view.live_output(&key.output())?.ok_or(StateFault::Row("owners (void)"));
+            let output =
+                |key: &OwnerKey| view.live_output(&key.output())?.ok_or(StateFault::UnreadableRow("owners (void)"));
             let outputs = read_all(keys.iter().map(output))?;
             Ok(HoldingsPage { outputs, head: *view.memory.core.commitments.head(), next })
         })
@@ -284,7 +285,7 @@ pub struct LogConsistency {
 fn log_fault(fault: LogFault<StateFault>) -> StateFault {
     match fault {
         LogFault::Source(fault) => fault,
-        LogFault::TileMissing(_) | LogFault::TileCorrupt(_) => StateFault::Row("tiles"),
+        LogFault::TileMissing(_) | LogFault::TileCorrupt(_) => StateFault::UnreadableRow("tiles"),
         LogFault::SizeOutOfRange { .. } | LogFault::IndexOutOfRange { .. } | LogFault::SizesReversed { .. } => {
             StateFault::OutOfRange
         }

@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 use storage::{DetachedContent, DetachedTables, SnapshotSink, StorageFault, Table};
 
 use super::export::RowChunk;
-use super::retained_references::{FIRST_WHOLE, FirstWhole};
+use super::retained_references::{FIRST_RETAINED_BATCH_KEY, FirstRetainedBatch};
 use super::{LedgerState, StateFault, StatePart, codec, lock, parts, policies, tables};
 
 /// A state that is being received from another node. Dropping the import leaves the current state untouched.
@@ -43,7 +43,7 @@ impl ImportedEvidence {
         }
     }
 
-    fn is_before(&self, history: FirstWhole) -> bool {
+    fn is_before(&self, history: FirstRetainedBatch) -> bool {
         self.last_head_batch < history.batch
             && self.last_keys.iter().all(|(table, last)| *last < parts::first_key(history, *table))
     }
@@ -116,15 +116,19 @@ impl LedgerState {
             }
             loaded => drop(loaded?),
         }
-        (core.position, core.proofs) = (import.field(parts::POSITION)?, import.field(parts::PROOFS)?);
+        (core.position, core.proofs) = (import.field(parts::POSITION_KEY)?, import.field(parts::PROOFS_KEY)?);
         let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
         import.tables.write(&|changes| {
             let mut row = Vec::new();
             core.append(&mut row);
-            changes.put(Table::Meta, tables::CORE, &row);
-            changes.put(Table::Meta, FIRST_WHOLE, &canonical_bytes(&FirstWhole::from(core.history.beginning())));
-            changes.delete(Table::Meta, parts::POSITION);
-            changes.delete(Table::Meta, parts::PROOFS);
+            changes.put(Table::Meta, tables::CORE_KEY, &row);
+            changes.put(
+                Table::Meta,
+                FIRST_RETAINED_BATCH_KEY,
+                &canonical_bytes(&FirstRetainedBatch::from(core.history.beginning())),
+            );
+            changes.delete(Table::Meta, parts::POSITION_KEY);
+            changes.delete(Table::Meta, parts::PROOFS_KEY);
         })?;
         import.tables.prepare()?;
         Ok(position.into())

@@ -10,23 +10,23 @@ use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome,
 use super::codec;
 use super::tables::View;
 
-pub(super) struct InMemory<'a>(pub(super) View<'a>);
+pub(super) struct InMemoryView<'a>(pub(super) View<'a>);
 
 #[derive(Debug, thiserror::Error)]
 #[error("the answer may be on disk")]
-struct OnDisk;
+struct DiskReadNeeded;
 
 fn on_disk<T>() -> Result<T, ViewFault> {
-    Err(ViewFault(Box::new(OnDisk)))
+    Err(ViewFault(Box::new(DiskReadNeeded)))
 }
 
-impl InMemory<'_> {
+impl InMemoryView<'_> {
     fn is_recent(&self, id: &TransactionId) -> bool {
         self.0.overlays().any(|overlay| overlay.transactions.contains_key(id))
     }
 }
 
-impl PolicyView for InMemory<'_> {
+impl PolicyView for InMemoryView<'_> {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
         self.0.policy_in_memory(party).map_or_else(on_disk, Ok)
     }
@@ -36,7 +36,7 @@ impl PolicyView for InMemory<'_> {
     }
 }
 
-impl LedgerView for InMemory<'_> {
+impl LedgerView for InMemoryView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
         self.0.recent_place(id).map_or_else(on_disk, Ok)
     }

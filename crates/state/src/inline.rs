@@ -11,18 +11,18 @@ use ledger::parallel::Serial;
 use ledger::{BundleDigest, LogTime, bundle};
 
 use super::bundles::{BundleEffects, next_log_time};
-use super::in_memory::InMemory;
+use super::in_memory::InMemoryView;
 use super::query::StoreReader;
 use super::tables::View;
-use super::{AppliedEntry, LedgerState, Memory, lock};
+use super::{AppliedEntry, LedgerState, MemoryState, lock};
 
 /// The maximum unpacked size of a bundle that is applied inline. Such a bundle has about thirty transactions and takes
 /// about 200 µs.
-const BUNDLE_BYTES_MAX: usize = 24 * 1024;
+const INLINE_BUNDLE_BYTES_MAX: usize = 24 * 1024;
 
 /// The effects of an entry that may not be committed yet.
 #[derive(Debug)]
-pub(super) struct Precomputed {
+pub(super) struct PrecomputedEntry {
     entry: Bytes,
     /// The log position of the state that the effects were computed from.
     position: Option<Vec<u8>>,
@@ -45,7 +45,7 @@ impl LedgerState {
     pub fn try_apply(&self, entry: &[u8], position: Bytes) -> Option<AppliedEntry> {
         let precomputed = lock(&self.precomputed).take();
         let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
-        let is_valid = |it: &Precomputed| {
+        let is_valid = |it: &PrecomputedEntry| {
             (it.entry == entry && it.position == memory.core.position) || is_planted(Flaw::StalePrecomputedEffects)
         };
         let computed = if let Some(precomputed) = precomputed.filter(is_valid) {
@@ -68,26 +68,27 @@ impl LedgerState {
         let verified = self.verified.take(&certified.certificates);
         if !verified.is_empty() {
             let computed = self.compute(&memory, certified, stamped, &verified);
-            *lock(&self.precomputed) = Some(Precomputed { entry, position: memory.core.position.clone(), computed });
+            *lock(&self.precomputed) =
+                Some(PrecomputedEntry { entry, position: memory.core.position.clone(), computed });
         }
     }
 
     fn small_bundle(&self, entry: &[u8]) -> Option<(CertifiedBundle, LogTime)> {
         let LogEntry { log_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
         let LogPayload::Bundle(certified) = payload else { return None };
-        (bundle::unpacked_bytes(&certified.bundle) <= BUNDLE_BYTES_MAX).then_some((certified, log_time))
+        (bundle::unpacked_bytes(&certified.bundle) <= INLINE_BUNDLE_BYTES_MAX).then_some((certified, log_time))
     }
 
     fn compute(
         &self,
-        memory: &Memory,
+        memory: &MemoryState,
         certified: CertifiedBundle,
         stamped: LogTime,
         verified: &[Certificate],
     ) -> Option<ComputedBundle> {
         let admitted = self.admit(&memory.core.configuration, &certified, verified).ok()?;
         let (digest, log_time) = (admitted.layout().digest(), next_log_time(&memory.core, stamped));
-        let view = InMemory(View { store: StoreReader::direct(&*self.kv), memory });
+        let view = InMemoryView(View { store: StoreReader::direct(&*self.kv), memory });
         let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
             self.verified.add(&certified.certificates);
             return None;

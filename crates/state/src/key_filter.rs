@@ -28,11 +28,11 @@ const SHARDS: u16 = 1 << SHARD_BITS;
 /// A shard is built with 32 bits per id, and rebuilt when it holds four times as many ids. In between, its false
 /// positive rate rises from 0.1% to 3%.
 const IDS_PER_WORD: usize = 2;
-const GROWTH: usize = 4;
+const GROWTH_FACTOR: usize = 4;
 /// The minimum capacity of the first shard, in ids. The minimums of the other shards are staggered up to
 /// [`GROWTH_FACTOR`] times this value, because all shards fill at the same rate and would otherwise need rebuilding at
 /// the same time.
-const IDS_MIN: usize = 64;
+const SHARD_IDS_MIN: usize = 64;
 /// The bits of an id that select a word within its shard.
 const WORD_BITS: u32 = 24;
 /// The memory limit of the filter, unless one is configured.
@@ -42,7 +42,7 @@ pub const FILTER_BYTES_DEFAULT: usize = 256 << 20;
 const ROWS_PER_FLUSH: usize = 1 << 16;
 /// Missing shards are built this many times faster than full shards are rebuilt, because each lookup in a missing shard
 /// has to search all table files.
-const MISSING_FASTER: usize = 4;
+const MISSING_SHARD_SPEEDUP: usize = 4;
 /// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
@@ -117,7 +117,7 @@ impl KeyFilter {
                 .map(|shard| if shard.words.len() > words_max { 0 } else { shard.room.load(Ordering::Relaxed) });
             if room.unwrap_or(0) == 0 && budget > 0 {
                 let (ids, rows) = stored_ids(kv, number)?;
-                budget = budget.saturating_sub(if room.is_none() { rows / MISSING_FASTER } else { rows });
+                budget = budget.saturating_sub(if room.is_none() { rows / MISSING_SHARD_SPEEDUP } else { rows });
                 let built = Some(Shard::of(number, &ids, words_max));
                 *self.shards[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner) = built;
                 if is_awaited() {
@@ -135,11 +135,11 @@ impl KeyFilter {
 
 impl Shard {
     fn of(number: u16, ids: &[Fingerprint], words_max: usize) -> Self {
-        let ids_min = IDS_MIN + (GROWTH - 1) * IDS_MIN * usize::from(number) / usize::from(SHARDS);
+        let ids_min = SHARD_IDS_MIN + (GROWTH_FACTOR - 1) * SHARD_IDS_MIN * usize::from(number) / usize::from(SHARDS);
         let made_for = ids.len().max(ids_min);
         let words = made_for.div_ceil(IDS_PER_WORD).min(words_max);
         // at the memory limit, a rebuild only drops pruned ids, so it waits until the ids have doubled
-        let room = (GROWTH * IDS_PER_WORD * words).max(2 * ids.len());
+        let room = (GROWTH_FACTOR * IDS_PER_WORD * words).max(2 * ids.len());
         let shard =
             Self { words: (0..words).map(|_| AtomicU64::new(0)).collect(), room: room.into(), is_saved: false.into() };
         ids.iter().for_each(|id| shard.add(*id));
@@ -231,7 +231,7 @@ mod tests {
         kv.write(WriteOptions::default(), &|rows| {
             for id in ids {
                 rows.put(Table::Transactions, id, &[]);
-                rows.put(Table::Meta, crate::tables::CORE, id);
+                rows.put(Table::Meta, crate::tables::CORE_KEY, id);
                 rows.put(Table::Transactions, &[id.as_slice(), b"r"].concat(), &[]);
             }
         })

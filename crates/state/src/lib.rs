@@ -74,15 +74,16 @@ pub use archive::open_archive;
 pub use assets::AssetRecord;
 use attestations::Proofs;
 pub use attestations::{
-    ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_MAX as ATTESTATIONS_MAX, ProofProgress, ProverProgress,
+    ATTESTATION_BYTES_MAX, Alarm, AttestationRefusal, PAGE_ATTESTATIONS_MAX as ATTESTATIONS_MAX, ProofProgress,
+    ProverProgress,
 };
 pub use balances::BalanceScan;
 pub use coverage::ArchiveConfirmation;
 use coverage::{CoverageRow, CoverageSettings};
 use evidence::EvidenceRetention;
 pub use evidence::ProofGap;
-pub use export::{ChunkEntry, ChunkList, StateCopy, StateHashes, part_hash};
-pub use governance::PAGE_MAX as SIGNED_CHANGES_MAX;
+pub use export::{ChunkEntry, ChunkList, StateExport, StateHashes, part_hash};
+pub use governance::PAGE_CHANGES_MAX as SIGNED_CHANGES_MAX;
 use governance::{ChangeSource, Governance};
 pub use history::{HoldingsCursor, HoldingsPage, LogConsistency};
 pub use import::StateImport;
@@ -94,11 +95,11 @@ pub use parts::StatePart;
 use policies::PolicyIndex;
 pub use policies::{PolicyCheckpoint, PolicySummary};
 pub use prepared::PreparedBundle;
-pub use proposals::{OpenProposal, OpenProposals, PAGE_MAX as PROPOSALS_MAX};
-pub use registry::{DiskLineage, DiskRecord, Incarnation, Registry, RegistryUpdate, StaleDisk, Start};
+pub use proposals::{OpenProposal, OpenProposals, PAGE_PROPOSALS_MAX as PROPOSALS_MAX};
+pub use registry::{DiskLineage, DiskRecord, Incarnation, NodeStart, Registry, RegistryUpdate, StaleDisk};
 pub use restore_hold::{HoldUpdate, RestoreHold};
-pub use snapshot_point::SEAL_ENTRY;
-use snapshot_point::Sealed;
+use snapshot_point::FrozenChanges;
+pub use snapshot_point::SNAPSHOT_POINT_ENTRY;
 use verified::VerifiedCertificates;
 
 /// Size at which a flush is due: whichever of these limits is reached first.
@@ -131,10 +132,10 @@ pub enum StateFault {
     #[error(
         "the ledger's row {0} cannot be read. Restore this node from a snapshot, or start the version that wrote it"
     )]
-    Row(&'static str),
+    UnreadableRow(&'static str),
     /// A log entry cannot be decoded.
     #[error("log entry {index} cannot be read: {source}. All nodes must run a version that supports its format")]
-    Entry {
+    UnreadableEntry {
         /// The entry's index in the log.
         index: u64,
         /// The error of the decoder.
@@ -185,7 +186,7 @@ pub enum StateFault {
     },
     /// Replaying a recorded batch produced a result that differs from its record.
     #[error("the record of batch {batch} is inconsistent with the preceding ledger state")]
-    NotRedone {
+    ReplayMismatch {
         /// The batch number stated in the record.
         batch: u64,
     },
@@ -214,7 +215,7 @@ impl StateFault {
 
 impl From<BatchFault> for StateFault {
     fn from(BatchFault(part): BatchFault) -> Self {
-        Self::Row(part)
+        Self::UnreadableRow(part)
     }
 }
 
@@ -242,7 +243,7 @@ pub enum EntryResult {
         refusals: BTreeMap<usize, PolicyRefusal>,
     },
     /// A bundle was not admitted and had no effect.
-    PassedOver(AdmissionFault),
+    NotAdmitted(AdmissionFault),
     /// A configuration change was processed.
     Configured {
         /// False if the change had no effect.
@@ -263,7 +264,7 @@ pub struct LedgerState {
     kv: Arc<dyn KvStore>,
     identity: LedgerIdentity,
     limits: Limits,
-    memory: RwLock<Memory>,
+    memory: RwLock<MemoryState>,
     /// Locked while an entry's effects are computed. Writers wait here, because a writer that waits for `memory` blocks new readers.
     computing: Mutex<()>,
     /// Locked while a flush writes, so that only one runs at a time.
@@ -276,9 +277,9 @@ pub struct LedgerState {
     protocol_newest: Protocol,
     flush_times: Durations,
     verified: VerifiedCertificates,
-    precomputed: Mutex<Option<inline::Precomputed>>,
+    precomputed: Mutex<Option<inline::PrecomputedEntry>>,
     /// State exports that are available to other nodes, oldest first.
-    copies: Mutex<VecDeque<Arc<StateCopy>>>,
+    copies: Mutex<VecDeque<Arc<StateExport>>>,
 }
 
 /// The size of the overlay, and the duration of flushes.
@@ -309,16 +310,16 @@ impl DurableState {
 
 /// The part of the state that is held in memory.
 #[derive(Debug)]
-struct Memory {
+struct MemoryState {
     core: CoreRow,
     /// Changes since the last flush began.
     current: Overlay,
     /// Changes frozen at a snapshot point, which precede `current`. The next flush writes only these changes and then
     /// exports the state.
-    sealed: Option<Sealed>,
+    sealed: Option<FrozenChanges>,
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
-    flushed: Option<Flushed>,
+    flushed: Option<FlushedOverlay>,
     /// A Bloom filter of the ids in the store's `Transactions` table.
     stored_ids: Arc<KeyFilter>,
     policy_index: PolicyIndex,
@@ -326,7 +327,7 @@ struct Memory {
     generation: Arc<()>,
 }
 
-impl Memory {
+impl MemoryState {
     /// Builds the in-memory state for a store whose core row is `core`, with no unflushed changes.
     fn over(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
         let stored_ids = Arc::new(KeyFilter::of(kv)?);
@@ -349,7 +350,7 @@ impl Memory {
 }
 
 #[derive(Debug)]
-struct Flushed {
+struct FlushedOverlay {
     changes: Arc<Overlay>,
     /// Whether all changes are in the store.
     stored: bool,
@@ -501,7 +502,7 @@ impl LedgerState {
         proposals::catch_up(&*kv, core.commitments.head().batch, &limits)?;
         first_use::catch_up(&*kv, &core, &limits)?;
         let durable = DurableState::of(&core);
-        let memory = RwLock::new(Memory::over(&*kv, core)?);
+        let memory = RwLock::new(MemoryState::over(&*kv, core)?);
         Ok(Self {
             kv,
             identity,
@@ -633,12 +634,12 @@ impl LedgerState {
             let head = self.write_position(position);
             return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
         };
-        if bytes == SEAL_ENTRY && self.protocol_newest >= Protocol::GOVERNORS {
+        if bytes == SNAPSHOT_POINT_ENTRY && self.protocol_newest >= Protocol::GOVERNORS {
             let head = self.write_position(position);
             self.seal();
             return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
         }
-        let unreadable = |source| StateFault::Entry { index, source };
+        let unreadable = |source| StateFault::UnreadableEntry { index, source };
         if let Some(update) = RegistryUpdate::decode(bytes).filter(|_| self.protocol_newest >= Protocol::REGISTRY) {
             return Ok(self.update_registry(&update.map_err(unreadable)?, &position));
         }
@@ -745,16 +746,16 @@ impl LedgerState {
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
         first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
-        *memory = Memory::over(&*self.kv, core)?;
+        *memory = MemoryState::over(&*self.kv, core)?;
         *lock(&self.durable) = DurableState::of(&memory.core);
         Ok(position)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Memory> {
+    fn read(&self) -> RwLockReadGuard<'_, MemoryState> {
         self.memory.read().expect("no holder panics")
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Memory> {
+    fn write(&self) -> RwLockWriteGuard<'_, MemoryState> {
         let _computing = lock(&self.computing);
         self.memory.write().expect("no holder panics")
     }

@@ -18,27 +18,27 @@ use ledger::{AssetDescription, AssetType, Limits, LogTime, OutputId, Party, Sequ
 
 use super::codec::{self, OwnerKey, OwnerPrefix};
 use super::first_use::FirstUses;
-use super::owners::{OwnerChanges, Owners};
+use super::owners::{OwnerChanges, OwnerIndex};
 use super::policies::RecentPolicies;
-use super::proposed::{Proposed, terms_of};
+use super::proposed::{ProposalIndex, terms_of};
 use super::query::{ReadKey, StoreReader};
-use super::spent::Spent;
-use super::unspent::LiveChange;
+use super::spent::SpentOutputs;
+use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
 
 /// Injected bugs that let a batch consume an output twice. Detecting them is left to the simulator's checks.
-const DOUBLE_SPEND_FLAWS: [Flaw; 3] = [Flaw::StaleInputs, Flaw::ConflictsUnlinked, Flaw::NoDeduplication];
+const DOUBLE_SPEND_BUGS: [Flaw; 3] = [Flaw::StaleInputs, Flaw::ConflictsUnlinked, Flaw::NoDeduplication];
 
 /// The changes since the last flush began, by table.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    pub(super) live: HashMap<OutputId, LiveChange>,
+    pub(super) live: HashMap<OutputId, UnspentChange>,
     /// An index of `unspent` by owner, built at the first query.
-    owners: OnceLock<Owners>,
+    owners: OnceLock<OwnerIndex>,
     owners_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.
-    proposed: OnceLock<Arc<Mutex<Proposed>>>,
-    pub(super) spent: Spent,
+    proposed: OnceLock<Arc<Mutex<ProposalIndex>>>,
+    pub(super) spent: SpentOutputs,
     /// The log position and batch number of each transaction, keyed by its id and by the ids of its settled terms and
     /// its notes.
     pub(super) transactions: HashMap<TransactionId, (Sequence, u64)>,
@@ -72,11 +72,11 @@ impl Overlay {
     /// the start in the new one, because it is likely to be queried again.
     pub(super) fn successor(&self, history: &KeptHistory) -> Self {
         let owners = if self.owners_queried.load(Ordering::Relaxed) {
-            OnceLock::from(Owners::default())
+            OnceLock::from(OwnerIndex::default())
         } else {
             OnceLock::new()
         };
-        let was_queried = |proposed: &Arc<Mutex<Proposed>>| lock(proposed).was_queried();
+        let was_queried = |proposed: &Arc<Mutex<ProposalIndex>>| lock(proposed).was_queried();
         let proposed = match self.proposed.get().is_some_and(was_queried) {
             true => OnceLock::from(Arc::default()),
             false => OnceLock::new(),
@@ -93,8 +93,8 @@ impl Overlay {
         &self,
         store: StoreReader<'_>,
         limits: Limits,
-    ) -> Result<MutexGuard<'_, Proposed>, StateFault> {
-        let of_all = || Proposed::unread(self.live.values().filter_map(LiveChange::new_allocation));
+    ) -> Result<MutexGuard<'_, ProposalIndex>, StateFault> {
+        let of_all = || ProposalIndex::unread(self.live.values().filter_map(UnspentChange::new_allocation));
         let shared = self.proposed.get_or_init(|| Arc::new(Mutex::new(of_all())));
         let mut proposed = lock(shared);
         let (new, end) = proposed.begin_query();
@@ -125,16 +125,16 @@ impl Overlay {
     pub(super) fn changed_of(&self, holder: &Party) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
         self.owners_queried.store(true, Ordering::Relaxed);
         let owners = self.owners.get_or_init(|| {
-            let mut owners = Owners::default();
+            let mut owners = OwnerIndex::default();
             self.live.iter().for_each(|(id, change)| owners.add(&change.owner().0.holder(), id));
             owners
         });
         owners.of(holder, &self.live)
     }
 
-    /// Emits the changed rows of the `Owners` table in key order. `unspent` must hold the entries of [`Self::unspent`]
+    /// Emits the changed rows of the `OwnerIndex` table in key order. `unspent` must hold the entries of [`Self::unspent`]
     /// sorted by output id. Each owner's outputs are then already in order, and only the owners have to be sorted.
-    pub(super) fn emit_owners(live: &[(&OutputId, &LiveChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
+    pub(super) fn emit_owners(live: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
         let mut by_owner: HashMap<OwnerPrefix, Vec<(&OutputId, bool)>> = HashMap::new();
         for (id, change) in live {
             let (key, held) = change.owner();
@@ -159,11 +159,11 @@ impl Overlay {
 
     /// Approximate size of all rows and their keys, in bytes.
     pub(super) fn written_bytes_about(&self) -> usize {
-        const LIVE_BYTES: usize = 330; // including the row of the owner
+        const UNSPENT_BYTES: usize = 330; // including the row of the owner
         const SPENT_BYTES: usize = 60;
         const TRANSACTION_BYTES: usize = 260; // including the outcome, which the batch has too
         const BATCH_BYTES: usize = 1_024; // without bundle and outcomes
-        self.live.len() * LIVE_BYTES
+        self.live.len() * UNSPENT_BYTES
             + self.spent.len() * SPENT_BYTES
             + (self.transactions.len() + self.refunds.len()) * TRANSACTION_BYTES
             + self.batches.len() * BATCH_BYTES
@@ -183,9 +183,9 @@ impl Overlay {
             if let Some(owners) = self.owners.get_mut() {
                 owners.add(&output.contract.holder(), &output.id);
             }
-            let before = self.live.insert(output.id, LiveChange::Created(Box::new(*output)));
+            let before = self.live.insert(output.id, UnspentChange::Created(Box::new(*output)));
             assert!(
-                !matches!(before, Some(LiveChange::Created(_))) || is_planted(Flaw::NoDeduplication),
+                !matches!(before, Some(UnspentChange::Created(_))) || is_planted(Flaw::NoDeduplication),
                 "an output is created once"
             );
         }
@@ -195,18 +195,18 @@ impl Overlay {
     fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
         let before = self.live.remove(&output.id);
         // no older layer has an output that was created in this overlay, so no change remains
-        if matches!(before, Some(LiveChange::Created(_))) {
+        if matches!(before, Some(UnspentChange::Created(_))) {
             if let Some(owners) = self.owners.get_mut() {
                 owners.forget(&OwnerKey::of(output));
             }
         } else {
             debug_assert!(
-                older.is_none_or(|older| !matches!(older.live.get(&output.id), Some(LiveChange::Consumed(_)))),
+                older.is_none_or(|older| !matches!(older.live.get(&output.id), Some(UnspentChange::Consumed(_)))),
                 "an output that the previous overlay consumed is not consumed again"
             );
             let key = OwnerKey::of(output);
-            self.live.insert(output.id, LiveChange::Consumed(Box::new(key)));
-            assert!(before.is_none() || DOUBLE_SPEND_FLAWS.into_iter().any(is_planted), "an output is consumed once");
+            self.live.insert(output.id, UnspentChange::Consumed(Box::new(key)));
+            assert!(before.is_none() || DOUBLE_SPEND_BUGS.into_iter().any(is_planted), "an output is consumed once");
             if let Some(owners) = self.owners.get_mut() {
                 owners.add(&key.holder(), &output.id);
             }

@@ -8,14 +8,14 @@ use foldhash::{HashMap, HashSet};
 use ledger::{OutputId, Party};
 
 use super::codec::OwnerKey;
-use super::unspent::LiveChange;
+use super::unspent::UnspentChange;
 
 /// The changed rows of one holder: true if the output is unspent, false if it is in an older layer and was consumed.
 type OwnerRows = BTreeMap<OwnerKey, bool>;
 
 /// The holders whose outputs changed.
 #[derive(Debug, Default)]
-pub(super) struct Owners(HashMap<Party, RwLock<OwnerChanges>>);
+pub(super) struct OwnerIndex(HashMap<Party, RwLock<OwnerChanges>>);
 
 #[derive(Debug, Default)]
 pub(super) struct OwnerChanges {
@@ -32,7 +32,7 @@ impl OwnerChanges {
     }
 }
 
-impl Owners {
+impl OwnerIndex {
     /// Adds an output that was created in this overlay, or that is in an older layer and was consumed.
     pub(super) fn add(&mut self, holder: &Party, output: &OutputId) {
         self.0.entry(*holder).or_default().get_mut().unwrap_or_else(PoisonError::into_inner).recent.insert(*output);
@@ -55,7 +55,7 @@ impl Owners {
     pub(super) fn of(
         &self,
         holder: &Party,
-        live: &HashMap<OutputId, LiveChange>,
+        live: &HashMap<OutputId, UnspentChange>,
     ) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
         let changed = self.0.get(holder)?;
         let read = || changed.read().unwrap_or_else(PoisonError::into_inner);
@@ -67,7 +67,7 @@ impl Owners {
         {
             let mut changed = changed.write().unwrap_or_else(PoisonError::into_inner);
             let recent = std::mem::take(&mut changed.recent);
-            changed.rows.extend(recent.iter().filter_map(|output| live.get(output).map(LiveChange::owner)));
+            changed.rows.extend(recent.iter().filter_map(|output| live.get(output).map(UnspentChange::owner)));
         }
         // no output is added while the overlay has readers
         Some(read())
@@ -82,11 +82,11 @@ mod tests {
     fn an_output_created_and_consumed_leaves_no_entry() {
         let holder = Party::from_bytes([7; 32]);
         for queried in [false, true] {
-            let (mut owners, mut live) = (Owners::default(), HashMap::default());
+            let (mut owners, mut live) = (OwnerIndex::default(), HashMap::default());
             let keys = [1, 2].map(|number| OwnerKey::new(&[7; 81], &OutputId::from_bytes([number; 32])));
             for key in &keys {
                 owners.add(&holder, &key.output());
-                live.insert(key.output(), LiveChange::Consumed(Box::new(*key)));
+                live.insert(key.output(), UnspentChange::Consumed(Box::new(*key)));
             }
             if queried {
                 let changed =

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use ledger::effects::Refund;
 use storage::{DetachedTables, StorageFault, Table};
 
-use super::retained_references::FirstWhole;
+use super::retained_references::FirstRetainedBatch;
 use super::{CoreRow, StateFault, codec, first_use, proposals, prune, restore_hold, retained_references, tables};
 
 /// The `Meta` keys of the log position and the prover progress, two fields that an export separates from the core row.
-pub(super) const POSITION: &[u8] = b"position";
-pub(super) const PROOFS: &[u8] = b"proofs";
+pub(super) const POSITION_KEY: &[u8] = b"position";
+pub(super) const PROOFS_KEY: &[u8] = b"proofs";
 /// The prefix of the `Meta` keys under which an export caches its own data.
-pub(super) const SCRATCH: &[u8] = b"scratch";
+pub(super) const SCRATCH_PREFIX: &[u8] = b"scratch";
 
 /// A part of the state, with a hash of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -77,10 +77,12 @@ impl StatePart {
     pub(super) fn of(table: Table, key: &[u8]) -> Option<Self> {
         Some(match table {
             Table::Meta => match key {
-                prune::FIRST_STORED | retained_references::FIRST_WHOLE => return None,
-                _ if key.starts_with(SCRATCH) => return None,
-                POSITION | tables::REGISTRY | tables::RESTORED | restore_hold::HOLD => Self::Cluster,
-                PROOFS | tables::EVIDENCE | tables::COVERAGE => Self::Proofs,
+                prune::FIRST_STORED_BATCH_KEY | retained_references::FIRST_RETAINED_BATCH_KEY => return None,
+                _ if key.starts_with(SCRATCH_PREFIX) => return None,
+                POSITION_KEY | tables::REGISTRY_KEY | tables::RESTORED_KEY | restore_hold::RESTORE_HOLD_KEY => {
+                    Self::Cluster
+                }
+                PROOFS_KEY | tables::EVIDENCE_KEY | tables::COVERAGE_KEY => Self::Proofs,
                 _ if proposals::owns(key) => Self::Proposals,
                 _ if first_use::owns(key) => Self::FirstUses,
                 _ => Self::Ledger,
@@ -99,7 +101,7 @@ impl StatePart {
 }
 
 /// The smallest key of a table from this boundary on.
-pub(super) fn first_key(boundary: FirstWhole, table: Table) -> Vec<u8> {
+pub(super) fn first_key(boundary: FirstRetainedBatch, table: Table) -> Vec<u8> {
     let mut first_keys = prune::first_keys(boundary).into_iter();
     first_keys.find(|(of, _)| *of == table).map(|(_, key)| key).unwrap_or_default()
 }
@@ -121,7 +123,7 @@ pub(super) fn is_kept(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) ->
     } else {
         codec::read_transaction(value).map(|(place, _)| place >= beginning.sequence)
     };
-    is_kept.ok_or(StateFault::Row("transactions"))
+    is_kept.ok_or(StateFault::UnreadableRow("transactions"))
 }
 
 pub(super) fn get(tables: &dyn DetachedTables, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {

@@ -27,13 +27,13 @@ use storage::{KvChanges, StorageFault, Table};
 
 use super::query::{ReadKey, read_all};
 use super::tables::{View, view_fault};
-use super::{CoreRow, LedgerState, Memory, StateFault};
+use super::{CoreRow, LedgerState, MemoryState, StateFault};
 pub(super) use index::PolicyIndex;
 
-pub(super) const SUMMARY: &[u8] = b"policies";
-const PREFIX: &[u8] = b"policy/";
+pub(super) const SUMMARY_KEY: &[u8] = b"policies";
+const POLICY_KEY_PREFIX: &[u8] = b"policy/";
 /// The sentinel revision in the key of a party's current state, which therefore sorts after the party's change records.
-const CURRENT: u64 = u64::MAX;
+const CURRENT_STATE_REVISION: u64 = u64::MAX;
 const ROWS_PER_SCAN: usize = 1_024;
 
 /// Totals over all policies. Every replica has the same summary after the same batch.
@@ -80,7 +80,7 @@ impl PolicySummary {
 }
 
 fn key(party: &Party, revision: u64) -> Vec<u8> {
-    [PREFIX, party.as_bytes(), &revision.to_be_bytes()].concat()
+    [POLICY_KEY_PREFIX, party.as_bytes(), &revision.to_be_bytes()].concat()
 }
 
 fn row_hash(row: &[u8]) -> [u8; 32] {
@@ -100,7 +100,7 @@ fn visit_rows<E: From<StateFault>>(
 ) -> Result<(), E> {
     let mut next_page = Some(Vec::new());
     while let Some(from) = next_page {
-        let page = scan(PREFIX, &from, ROWS_PER_SCAN).map_err(StateFault::from)?;
+        let page = scan(POLICY_KEY_PREFIX, &from, ROWS_PER_SCAN).map_err(StateFault::from)?;
         page.iter().try_for_each(|(key, row)| visit(key, row))?;
         next_page = page.get(ROWS_PER_SCAN - 1).map(|(last, _)| [last.as_ref(), &[0]].concat());
     }
@@ -117,7 +117,7 @@ pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, S
     let mut previous: Option<(Party, PolicyState)> = None;
     visit_rows(scan, |stored_key, row| {
         let is_expected = match previous.take() {
-            Some((party, state)) if *stored_key == key(&party, CURRENT) => {
+            Some((party, state)) if *stored_key == key(&party, CURRENT_STATE_REVISION) => {
                 index.insert(party, row);
                 *row == canonical_bytes(&state)
             }
@@ -153,7 +153,7 @@ impl RecentPolicies {
             changes.put(Table::Meta, &key(party, *revision), row);
         }
         for (party, state) in &self.states {
-            changes.put(Table::Meta, &key(party, CURRENT), &canonical_bytes(&**state));
+            changes.put(Table::Meta, &key(party, CURRENT_STATE_REVISION), &canonical_bytes(&**state));
         }
     }
 }
@@ -169,7 +169,7 @@ impl CoreRow {
     }
 }
 
-impl Memory {
+impl MemoryState {
     /// Adds a committed change. `was_pending` says whether the party had a pending recovery before the batch.
     pub(super) fn add_policy_change(&mut self, record: PolicyRecord, was_pending: bool) {
         let (party, row) = (record.signed.change.party, canonical_bytes(&record));
@@ -200,12 +200,12 @@ impl View<'_> {
         if let Some(known) = self.policy_in_memory(party) {
             return Ok(known);
         }
-        let row = self.store.get(Table::Meta, &key(party, CURRENT))?;
+        let row = self.store.get(Table::Meta, &key(party, CURRENT_STATE_REVISION))?;
         if !self.memory.policy_index.matches(party, row.as_deref()) {
             return Err(StateFault::PoliciesCorrupt("a party's state is missing or altered"));
         }
         let decoded = |row: Bytes| {
-            self.store.load(ReadKey::Derived("policy", key(party, CURRENT)), move |_| {
+            self.store.load(ReadKey::Derived("policy", key(party, CURRENT_STATE_REVISION)), move |_| {
                 decode::<PolicyState>(&row).map(Arc::new)
             })
         };
@@ -296,7 +296,7 @@ impl LedgerState {
         mut visit: impl FnMut(PolicyRecord) -> Result<(), E>,
     ) -> Result<(), E> {
         visit_rows(&|prefix, from, limit| self.kv.scan(Table::Meta, prefix, from, limit), |key, row| {
-            if key.ends_with(&CURRENT.to_be_bytes()) { Ok(()) } else { visit(decode(row)?) }
+            if key.ends_with(&CURRENT_STATE_REVISION.to_be_bytes()) { Ok(()) } else { visit(decode(row)?) }
         })
     }
 

@@ -28,12 +28,12 @@ pub struct PreparedBundle {
     /// The configuration under which the bundle was admitted and decoded.
     configuration: Configuration,
     decoded: DecodedBundle,
-    stored: Prefetched,
+    stored: PrefetchedReads,
 }
 
 /// The results of the store lookups made while a bundle was prepared.
 #[derive(Debug, Default)]
-struct Prefetched {
+struct PrefetchedReads {
     inputs: Vec<OutputId>,
     /// The stored position of each input that no overlay had, or `None` if the store has no such unspent output.
     places: HashMap<OutputId, Option<Place>>,
@@ -57,7 +57,7 @@ impl LedgerState {
         Some(PreparedBundle { bundle: certified.bundle, stamped, configuration, decoded, stored })
     }
 
-    fn prefetch(&self, decoded: &DecodedBundle) -> Option<Prefetched> {
+    fn prefetch(&self, decoded: &DecodedBundle) -> Option<PrefetchedReads> {
         let inputs = Vec::from_iter(decoded.inputs().copied());
         let in_memory = self.query(|view| {
             let uncached = Vec::from_iter(decoded.parties().filter(|party| view.policy_in_memory(party).is_none()));
@@ -78,7 +78,7 @@ impl LedgerState {
             None => Some((*id, None)),
         };
         let places = ids.into_iter().zip(rows).map(place).collect::<Option<_>>()?;
-        Some(Prefetched { inputs, places, unclaimed: unclaimed.into_iter().collect(), generation })
+        Some(PrefetchedReads { inputs, places, unclaimed: unclaimed.into_iter().collect(), generation })
     }
 
     fn stored_rows<'a>(&self, table: Table, ids: impl Iterator<Item = &'a [u8; 32]>) -> Option<Vec<Option<Bytes>>> {
@@ -109,7 +109,7 @@ impl LedgerState {
             let is_fresh = Arc::ptr_eq(&stored.generation, &memory.generation) || is_planted(Flaw::StalePrefetchUsed);
             // Warm the CPU cache: in a tight loop, the cache misses of these lookups overlap.
             std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
-            let view = PrefetchedView { view, stored: if is_fresh { stored } else { Prefetched::default() } };
+            let view = PrefetchedView { view, stored: if is_fresh { stored } else { PrefetchedReads::default() } };
             let log_time = next_log_time(&memory.core, stamped);
             let effects =
                 BundleEffects::of(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded);
@@ -124,7 +124,7 @@ impl LedgerState {
 
 struct PrefetchedView<'a> {
     view: View<'a>,
-    stored: Prefetched,
+    stored: PrefetchedReads,
 }
 
 impl LedgerView for PrefetchedView<'_> {

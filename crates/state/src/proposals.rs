@@ -27,19 +27,19 @@ use super::overlay::Overlay;
 use super::proposed::terms_of;
 use super::query::{ReadKey, read_all};
 use super::tables::{self, View};
-use super::unspent::LiveChange;
+use super::unspent::UnspentChange;
 use super::{BatchRecord, StateFault};
 
 /// The maximum number of proposals per page of results.
-pub const PAGE_MAX: usize = 100;
+pub const PAGE_PROPOSALS_MAX: usize = 100;
 /// The maximum number of allocations reported for one proposal. Usually there is one for each leg.
 const ALLOCATIONS_MAX: usize = 1_000;
 /// Number of rows read per store scan.
 const ROWS_PER_SCAN: usize = 4_096;
 
-const TERMS: &[u8] = b"terms";
-const PARTY: &[u8] = b"party";
-const REFLECTED: &[u8] = b"proposals";
+const TERMS_PREFIX: &[u8] = b"terms";
+const PARTY_PREFIX: &[u8] = b"party";
+const INDEXED_BATCH_KEY: &[u8] = b"proposals";
 
 /// Terms to which allocations are locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,20 +68,20 @@ fn key(parts: &[&[u8]]) -> Vec<u8> {
 /// The keys of an allocation's rows: one with the terms, and one for each party.
 fn keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
     let name = terms.id();
-    let of_party = |party: Party| key(&[PARTY, party.as_bytes(), name.as_bytes(), output.as_bytes()]);
+    let of_party = |party: Party| key(&[PARTY_PREFIX, party.as_bytes(), name.as_bytes(), output.as_bytes()]);
     (
-        key(&[TERMS, name.as_bytes(), output.as_bytes()]),
+        key(&[TERMS_PREFIX, name.as_bytes(), output.as_bytes()]),
         terms.parties().into_iter().map(of_party).collect(),
     )
 }
 
 /// Returns whether a key of the `Meta` table belongs to the proposal index.
 pub(super) fn owns(key: &[u8]) -> bool {
-    key.starts_with(TERMS) || key.starts_with(PARTY) || key == REFLECTED
+    key.starts_with(TERMS_PREFIX) || key.starts_with(PARTY_PREFIX) || key == INDEXED_BATCH_KEY
 }
 
 fn read_terms(row: &[u8]) -> Result<Terms, StateFault> {
-    Terms::try_from_slice(row).map_err(|_reason| StateFault::Row("meta/terms"))
+    Terms::try_from_slice(row).map_err(|_reason| StateFault::UnreadableRow("meta/terms"))
 }
 
 /// The changes that a flush makes to the proposal index.
@@ -95,14 +95,15 @@ impl ProposalChanges {
     /// The changes for an overlay. The store must already have the changes of the previous overlay.
     pub(super) fn of(kv: &dyn KvStore, overlay: &Overlay, limits: &Limits) -> Result<Self, StateFault> {
         let mut changes = Self::default();
-        let is_consumed = |change: &LiveChange| matches!(change, LiveChange::Consumed(owner) if owner.is_allocation());
+        let is_consumed =
+            |change: &UnspentChange| matches!(change, UnspentChange::Consumed(owner) if owner.is_allocation());
         let consumed = overlay.live.iter().filter(|(_, change)| is_consumed(change));
         let mut consumed: Vec<OutputId> = consumed.map(|(id, _)| *id).collect();
         consumed.sort_unstable();
         for ids in consumed.chunks(ROWS_PER_SCAN) {
             changes.remove(kv, ids)?;
         }
-        let created = overlay.live.values().filter_map(LiveChange::new_allocation).copied();
+        let created = overlay.live.values().filter_map(UnspentChange::new_allocation).copied();
         changes.add(terms_of(created, |place| Ok(overlay.batch_at(place)), limits)?);
         Ok(changes)
     }
@@ -119,9 +120,10 @@ impl ProposalChanges {
         let names: Vec<&[u8]> = ids.iter().map(|id| id.as_bytes().as_slice()).collect();
         let mut allocations = Vec::new();
         for (id, row) in ids.iter().zip(kv.get_many(Table::Live, &names)?) {
-            let output = row.and_then(|row| codec::read_live(*id, &row)).ok_or(StateFault::Row("live (void)"))?;
+            let output =
+                row.and_then(|row| codec::read_live(*id, &row)).ok_or(StateFault::UnreadableRow("live (void)"))?;
             if let Contract::Allocation(locked) = &output.contract {
-                allocations.push((key(&[TERMS, locked.terms.as_bytes(), id.as_bytes()]), *id));
+                allocations.push((key(&[TERMS_PREFIX, locked.terms.as_bytes(), id.as_bytes()]), *id));
             }
         }
         allocations.sort_unstable();
@@ -144,7 +146,7 @@ impl ProposalChanges {
                 None => changes.delete(Table::Meta, key),
             }
         }
-        changes.put(Table::Meta, REFLECTED, &batch.to_be_bytes());
+        changes.put(Table::Meta, INDEXED_BATCH_KEY, &batch.to_be_bytes());
     }
 
     /// Size of the rows and their keys, in bytes.
@@ -155,12 +157,12 @@ impl ProposalChanges {
 
 /// Rebuilds the proposal index unless it is up to date as of `batch`, which must be the newest batch in the store.
 pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<(), StateFault> {
-    let reflected = kv.get(Table::Meta, REFLECTED)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
+    let reflected = kv.get(Table::Meta, INDEXED_BATCH_KEY)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
     if *reflected == batch.to_be_bytes() {
         return Ok(());
     }
     let mut changes = ProposalChanges::default();
-    for prefix in [TERMS, PARTY] {
+    for prefix in [TERMS_PREFIX, PARTY_PREFIX] {
         scan(kv, Table::Meta, prefix, &mut |key, _| {
             changes.rows.push((key.to_vec(), None));
             Ok(())
@@ -168,8 +170,8 @@ pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<
     }
     let mut allocations = Vec::new();
     scan(kv, Table::Live, &[], &mut |key, row| {
-        let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::Row("live (key)"))?;
-        let output = codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::Row("live"))?;
+        let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
+        let output = codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?;
         if matches!(output.contract, Contract::Allocation(_)) {
             allocations.push(output);
         }
@@ -186,7 +188,7 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Optio
     let from = codec::head_key(place.plus(1), 0);
     let rows = kv.scan(Table::Heads, &[], &from, 1)?;
     let Some((key, _)) = rows.first() else { return Ok(None) };
-    let (_, number) = codec::read_head_key(key).ok_or(StateFault::Row("heads"))?;
+    let (_, number) = codec::read_head_key(key).ok_or(StateFault::UnreadableRow("heads"))?;
     let Some(row) = kv.get(Table::Batches, &number.to_be_bytes())? else { return Ok(None) };
     let batch = tables::read_batch(&row)?;
     // if the position was pruned, the next stored head belongs to a later batch
@@ -195,10 +197,10 @@ pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Optio
 }
 
 /// Receives the key and the value of a row.
-pub(super) type TakeRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
+pub(super) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
 
 /// Calls `visit` for every row of `table` whose key starts with `prefix`.
-pub(super) fn scan(kv: &dyn KvStore, table: Table, prefix: &[u8], take: &mut TakeRow<'_>) -> Result<(), StateFault> {
+pub(super) fn scan(kv: &dyn KvStore, table: Table, prefix: &[u8], take: &mut RowVisitor<'_>) -> Result<(), StateFault> {
     let mut from = prefix.to_vec();
     loop {
         let rows = kv.scan(table, prefix, &from, ROWS_PER_SCAN)?;
@@ -246,12 +248,12 @@ impl View<'_> {
         limit: usize,
         limits: &Limits,
     ) -> Result<(BTreeSet<TermsId>, bool), StateFault> {
-        let prefix = key(&[PARTY, party.as_bytes()]);
+        let prefix = key(&[PARTY_PREFIX, party.as_bytes()]);
         // start the scan after all rows of the terms `after`
         let from = after.map_or_else(Vec::new, |after| key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
         let name = |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|name| TermsId::from_bytes(*name));
         let rows = self.store.scan(Table::Meta, &prefix, &from, limit)?;
-        let stored = rows.iter().map(|(key, _)| name(key).ok_or(StateFault::Row("meta/party")));
+        let stored = rows.iter().map(|(key, _)| name(key).ok_or(StateFault::UnreadableRow("meta/party")));
         let mut sources: Vec<Vec<TermsId>> = vec![stored.collect::<Result<_, _>>()?];
         for overlay in self.unstored() {
             sources.push(overlay.proposed(self.store, *limits)?.names(party, after, limit));
@@ -273,12 +275,15 @@ impl View<'_> {
                 terms.get_or_insert_with(|| Terms::clone(known));
             }
         }
-        let prefix = key(&[TERMS, name.as_bytes()]);
+        let prefix = key(&[TERMS_PREFIX, name.as_bytes()]);
         let (stored, stored_terms) = self.store.load(ReadKey::Derived("proposal", prefix.clone()), move |kv| {
             let rows = kv.scan(Table::Meta, &prefix, &[], ALLOCATIONS_MAX)?;
             let ids: Option<Vec<_>> =
                 rows.iter().map(|(key, _)| key.last_chunk().copied().map(OutputId::from_bytes)).collect();
-            Ok((ids.ok_or(StateFault::Row("meta/terms"))?, rows.first().map(|(_, row)| read_terms(row)).transpose()?))
+            Ok((
+                ids.ok_or(StateFault::UnreadableRow("meta/terms"))?,
+                rows.first().map(|(_, row)| read_terms(row)).transpose()?,
+            ))
         })?;
         locked.extend(stored);
         let live = read_all(locked.iter().map(|output| self.live_output(output)))?;

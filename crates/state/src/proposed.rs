@@ -30,13 +30,13 @@ pub(super) fn terms_of(
             continue;
         };
         // each batch is read only once
-        let first = batch.records.first().ok_or(StateFault::Row("batches (places)"))?.sequence;
+        let first = batch.records.first().ok_or(StateFault::UnreadableRow("batches (places)"))?.sequence;
         let position = |place: &Sequence| usize::try_from(place.get().checked_sub(first.get())?).ok();
         let is_here = |place: &Sequence| position(place).is_some_and(|position| position < batch.records.len());
         let positions: BTreeSet<usize> =
             by_place.keys().take_while(|place| is_here(place)).filter_map(position).collect();
         if positions.is_empty() {
-            return Err(StateFault::Row("batches (places)"));
+            return Err(StateFault::UnreadableRow("batches (places)"));
         }
         let proposed = batch.proposed(&positions, limits)?;
         let proposed: BTreeMap<TermsId, Arc<Terms>> =
@@ -53,7 +53,7 @@ pub(super) fn terms_of(
 /// An index of the allocations created in an overlay, by terms and by party. Consumed allocations remain until the
 /// overlay is replaced.
 #[derive(Debug, Default)]
-pub(super) struct Proposed {
+pub(super) struct ProposalIndex {
     was_queried: bool,
     /// All new allocations. The first `indexed` of them are in the maps below, unless they were consumed before.
     created: Vec<OutputId>,
@@ -62,7 +62,7 @@ pub(super) struct Proposed {
     parties: BTreeSet<(Party, TermsId)>,
 }
 
-impl Proposed {
+impl ProposalIndex {
     pub(super) fn unread<'a>(allocations: impl Iterator<Item = &'a LiveOutput>) -> Self {
         Self { created: allocations.map(|output| output.id).collect(), ..Self::default() }
     }

@@ -15,14 +15,14 @@ use ledger::merkle::{TILE_HEIGHT, TileId};
 use storage::{KvChanges, KvStore, RowExpiry, Table};
 
 use super::codec::{self, SpentKey};
-use super::retained_references::{self, FirstWhole};
+use super::retained_references::{self, FirstRetainedBatch};
 use super::{StateFault, attestations};
 
 /// The `Meta` key of the batch from which release 0.1.0 resumes pruning after a downgrade.
-pub(super) const FIRST_STORED: &[u8] = b"first-stored-batch";
+pub(super) const FIRST_STORED_BATCH_KEY: &[u8] = b"first-stored-batch";
 /// The maximum number of attestation rows that one flush deletes. This is several times what a flush can add, so that
 /// pruning catches up.
-const ROWS_MAX: usize = 40_000;
+const DELETED_ROWS_MAX: usize = 40_000;
 /// The tables of history whose rows are retained from the evidence boundary on ([`super::evidence`]).
 pub(super) const EVIDENCE_TABLES: [Table; 3] = [Table::Batches, Table::Heads, Table::Tiles];
 
@@ -33,7 +33,7 @@ pub(super) struct Deletions {
 
 impl Deletions {
     pub(super) fn find(kv: &dyn KvStore, retention: attestations::AttestationRetention) -> Result<Self, StateFault> {
-        Ok(Self { attestations: retention.pruned_keys(kv, ROWS_MAX)? })
+        Ok(Self { attestations: retention.pruned_keys(kv, DELETED_ROWS_MAX)? })
     }
 
     /// Adds the deletions to `changes`, and records `beginning` as the start of the retained history.
@@ -42,7 +42,7 @@ impl Deletions {
             changes.delete(Table::Attestations, key);
         }
         if beginning.batch > 1 {
-            changes.put(Table::Meta, FIRST_STORED, &beginning.batch.to_be_bytes());
+            changes.put(Table::Meta, FIRST_STORED_BATCH_KEY, &beginning.batch.to_be_bytes());
         }
     }
 
@@ -56,11 +56,11 @@ impl Deletions {
 /// `references_start`, and evidence only before the `evidence` boundary.
 pub(super) fn expire_before(
     kv: &dyn KvStore,
-    first: FirstWhole,
-    evidence: FirstWhole,
+    first: FirstRetainedBatch,
+    evidence: FirstRetainedBatch,
     remembered: Sequence,
 ) -> Result<(), StateFault> {
-    let FirstWhole { batch, sequence } = first;
+    let FirstRetainedBatch { batch, sequence } = first;
     if batch == 1 {
         return Ok(());
     }
@@ -81,7 +81,7 @@ pub(super) fn expire_before(
 }
 
 /// Returns the smallest key to retain in each table that is sorted by age, given the first retained batch.
-pub(super) fn first_keys(FirstWhole { batch, sequence }: FirstWhole) -> [(Table, Vec<u8>); 4] {
+pub(super) fn first_keys(FirstRetainedBatch { batch, sequence }: FirstRetainedBatch) -> [(Table, Vec<u8>); 4] {
     // Merkle proofs for retained entries need only the roots of earlier tiles, which are stored in the higher tile
     // levels
     let tile = TileId { level: 0, index: sequence.get() >> TILE_HEIGHT };

@@ -17,7 +17,7 @@ use ledger::Sequence;
 use storage::{KvStore, Table};
 
 use super::tables::View;
-use super::{LedgerState, Memory, StateFault, lock};
+use super::{LedgerState, MemoryState, StateFault, lock};
 
 /// Queries need about five rounds. If commits keep changing what a query needs, it does its remaining reads under the lock after
 /// this many rounds, so that it finishes.
@@ -54,7 +54,7 @@ pub(super) struct QueryReads {
 }
 
 impl QueryReads {
-    fn begin_round(&mut self, memory: &Memory, round: usize) {
+    fn begin_round(&mut self, memory: &MemoryState, round: usize) {
         let is_stored = memory.flushed.as_ref().is_none_or(|flushed| flushed.stored);
         let before = self.version.replace((Arc::clone(&memory.generation), is_stored));
         let is_same = before.is_some_and(|(generation, was_stored)| {
@@ -159,7 +159,7 @@ impl LedgerState {
                 match read(&*self.kv) {
                     Ok(result) => drop(reads.results.insert(key, result)),
                     // the rows may have been pruned since the round, which only a read under the lock can rule out
-                    Err(StateFault::Row(_)) => rounds = ROUNDS_MAX,
+                    Err(StateFault::UnreadableRow(_)) => rounds = ROUNDS_MAX,
                     Err(fault) => return Err(fault),
                 }
             }

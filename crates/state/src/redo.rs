@@ -25,7 +25,7 @@ impl LedgerState {
             false
         };
         if !is_same {
-            return Err(StateFault::NotRedone { batch });
+            return Err(StateFault::ReplayMismatch { batch });
         }
         if self.memory_percent() >= 100 { self.flush() } else { Ok(()) }
     }

@@ -15,7 +15,7 @@ use ledger::{
 use storage::Table;
 
 use super::query::{QueryReads, ReadKey};
-use super::retained_references::{self, Winner};
+use super::retained_references::{self, FirstCommit};
 use super::tables::{self, View};
 use super::{BatchRecord, CoreRow, LedgerState, StateFault, codec, proposals};
 
@@ -28,13 +28,13 @@ pub(super) struct Claim {
     pub(super) sequence: Sequence,
     pub(super) batch: u64,
     /// The transaction's id and settlement event, which are stored in the row once the batch may have been pruned.
-    pub(super) winner: Option<Winner>,
+    pub(super) winner: Option<FirstCommit>,
 }
 
 impl Claim {
     pub(super) fn read(row: &[u8]) -> Result<Self, StateFault> {
-        let (sequence, batch) = codec::read_transaction(row).ok_or(StateFault::Row("transactions"))?;
-        Ok(Self { sequence, batch, winner: Winner::read(row)? })
+        let (sequence, batch) = codec::read_transaction(row).ok_or(StateFault::UnreadableRow("transactions"))?;
+        Ok(Self { sequence, batch, winner: FirstCommit::read(row)? })
     }
 }
 
@@ -179,7 +179,7 @@ impl View<'_> {
             return Ok(winner.transaction);
         }
         let transaction = self.unpruned_batch(claim.batch)?.and_then(|it| Some(it.record(claim.sequence)?.transaction));
-        transaction.ok_or(StateFault::Row("transactions (terms)"))
+        transaction.ok_or(StateFault::UnreadableRow("transactions (terms)"))
     }
 
     fn referenced(
@@ -191,7 +191,7 @@ impl View<'_> {
         let Some(claim) = self.claim(&NoteId::of_reference(party, reference).index_key())? else { return Ok(None) };
         let (events, head) = self.events_of_claim(claim, limits)?;
         let event = events.iter().find(|event| event.has_reference(party, reference)).cloned();
-        Ok(Some((event.ok_or(StateFault::Row("transactions (reference)"))?, head)))
+        Ok(Some((event.ok_or(StateFault::UnreadableRow("transactions (reference)"))?, head)))
     }
 
     /// The claim of terms that have settled, with its transaction and the number of its event.
@@ -201,7 +201,7 @@ impl View<'_> {
         limits: &Limits,
     ) -> Result<Option<(Claim, TransactionId, u16)>, StateFault> {
         let Some(claim) = self.claim(terms)? else { return Ok(None) };
-        if let Some(Winner { transaction, settled_event }) = claim.winner {
+        if let Some(FirstCommit { transaction, settled_event }) = claim.winner {
             return Ok(settled_event.map(|number| (claim, transaction, number)));
         }
         // The table also indexes transaction ids and note ids. The batch can be missing only if the key is a
@@ -247,9 +247,9 @@ impl View<'_> {
         }
         let Some(Refund { transaction, sequence, .. }) = self.refund(terms)? else { return Ok(None) };
         let (events, head) =
-            self.events_at(transaction, sequence, limits)?.ok_or(StateFault::Row("transactions (refund)"))?;
+            self.events_at(transaction, sequence, limits)?.ok_or(StateFault::UnreadableRow("transactions (refund)"))?;
         let event = events.iter().rfind(|event| retained_references::is_refund(event) && event.terms == Some(*terms));
-        Ok(Some((event.cloned().ok_or(StateFault::Row("transactions (refund)"))?, head)))
+        Ok(Some((event.cloned().ok_or(StateFault::UnreadableRow("transactions (refund)"))?, head)))
     }
 
     /// Returns a transaction's events and the head after its batch. If the batch was pruned, only refunds and events
@@ -280,7 +280,7 @@ impl View<'_> {
         if let Some(winner) = claim.winner {
             return self.remnant_events(winner.transaction, claim.sequence);
         }
-        let batch = self.unpruned_batch(claim.batch)?.ok_or(StateFault::Row("batches (missing)"))?;
+        let batch = self.unpruned_batch(claim.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
         self.decode_events(batch, claim.sequence, *limits)
     }
 
@@ -320,5 +320,5 @@ fn events_in(batch: &BatchRecord, sequence: Sequence, limits: &Limits) -> Result
         let received = ReceivedTransaction::decode(&batch.transaction_bytes(position, limits)?).ok()?;
         Some(batch.records.get(position)?.events(&received))
     });
-    events.ok_or(StateFault::Row("batches (transaction)"))
+    events.ok_or(StateFault::UnreadableRow("batches (transaction)"))
 }

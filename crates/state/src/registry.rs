@@ -48,7 +48,7 @@ impl fmt::Display for Incarnation {
 
 /// Identifies one start of a node process on a particular disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Start {
+pub struct NodeStart {
     /// Counts the starts on this disk, from 1.
     pub number: u64,
     /// Random, to tell apart the starts of two copies of the disk.
@@ -59,9 +59,9 @@ pub struct Start {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskLineage {
     /// The earlier starts on this disk, oldest first, beginning with the last start that the node saw in the registry.
-    pub earlier: Vec<Start>,
+    pub earlier: Vec<NodeStart>,
     /// The start of this process.
-    pub start: Start,
+    pub start: NodeStart,
     /// The index after the last entry that the log or the state held.
     pub log_end: u64,
 }
@@ -70,7 +70,7 @@ pub struct DiskLineage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskRecord {
     /// The member's most recently registered start.
-    pub start: Start,
+    pub start: NodeStart,
     /// As of the registered start, the member had acknowledged all entries before this index, and they are committed.
     pub log_end: u64,
 }
@@ -98,7 +98,7 @@ impl DiskRecord {
     /// # Errors
     /// If the disk is an older copy, or a copy that has diverged.
     pub fn check(&self, disk: &DiskLineage) -> Result<(), StaleDisk> {
-        let Start { number, nonce } = self.start;
+        let NodeStart { number, nonce } = self.start;
         let mut starts = disk.earlier.iter().chain([&disk.start]);
         let is_other = starts.any(|start| start.number == number && start.nonce != nonce);
         if (is_other || disk.start.number < number) && !is_planted(Flaw::StartsUnchecked) {
@@ -225,10 +225,10 @@ mod tests {
     /// its nonce, such as `4a 5b`.
     fn disk(starts: &str, log_end: u64) -> DiskLineage {
         let start = |text: &str| match text.as_bytes() {
-            [number, letter] => Start { number: u64::from(number - b'0'), nonce: u64::from(*letter) },
+            [number, letter] => NodeStart { number: u64::from(number - b'0'), nonce: u64::from(*letter) },
             _ => panic!("{text}"),
         };
-        let mut earlier: Vec<Start> = starts.split(' ').map(start).collect();
+        let mut earlier: Vec<NodeStart> = starts.split(' ').map(start).collect();
         let start = earlier.pop().expect("a disk has a start");
         DiskLineage { earlier, start, log_end }
     }

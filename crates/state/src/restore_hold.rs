@@ -21,7 +21,7 @@ use ledger::{Hash, Party, Sequence};
 use super::{AppliedEntry, CoreRow, EntryResult, LedgerState, StateFault};
 
 /// The key of the restore hold in the `Meta` table. The row exists only if the ledger has ever had a hold.
-pub(super) const HOLD: &[u8] = b"restore-hold";
+pub(super) const RESTORE_HOLD_KEY: &[u8] = b"restore-hold";
 /// The prefix of a log entry that holds a [`HoldUpdate`]: the protocol version that a binary must support, a zero log
 /// time, and a unique tag. The version need not be active, because the backup may be older.
 const ENTRY_PREFIX: [u8; 10] = [Protocol::POLICIES.number(), 0, 0, 0, 0, 0, 0, 0, 0, 5];

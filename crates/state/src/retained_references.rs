@@ -2,7 +2,7 @@
 //!
 //! | Key in `Transactions` | Value |
 //! |---|---|
-//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`FORMAT`], [`Winner`] |
+//! | id of a note or of settled terms (replaces its earlier row) | log position, batch, [`FORMAT`], [`FirstCommit`] |
 //! | [`EVENT_PREFIX`], log position, number | an event that has a reference or returns funds |
 //! | [`HEAD_PREFIX`], the last log position in a batch with such a row | the head after that batch |
 //!
@@ -27,33 +27,33 @@ use storage::{KvChanges, KvStore, Table};
 use super::query::StoreReader;
 use super::{BatchRecord, LedgerState, StateFault, codec};
 
-/// Key in `Meta` of the [`FirstWhole`].
-pub(super) const FIRST_WHOLE: &[u8] = b"first-whole-batch";
+/// Key in `Meta` of the [`FirstRetainedBatch`].
+pub(super) const FIRST_RETAINED_BATCH_KEY: &[u8] = b"first-whole-batch";
 /// The key prefixes of retained event rows and head rows. They are long enough that no hash begins with them.
-const EVENT: &[u8; 16] = b"seriatim event..";
-const HEAD: &[u8; 16] = b"seriatim head...";
+const EVENT_PREFIX: &[u8; 16] = b"seriatim event..";
+const HEAD_PREFIX: &[u8; 16] = b"seriatim head...";
 /// The byte that marks a row as a retained reference. Other rows have the first byte of an outcome, 0 or 1, at the same
 /// offset.
 const FORMAT: u8 = Protocol::REFERENCES.number();
 
 /// The transaction that has settled terms or committed a note.
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(super) struct Winner {
+pub(super) struct FirstCommit {
     pub(super) transaction: TransactionId,
     /// The number of the event in which the terms settled. `None` for a note.
     pub(super) settled_event: Option<u16>,
 }
 
-impl Winner {
+impl FirstCommit {
     /// Decodes a row of the `Transactions` table. Returns `None` if the row is not a retained reference.
     pub(super) fn read(row: &[u8]) -> Result<Option<Self>, StateFault> {
         let winner = winner_bytes(row).map(Self::try_from_slice);
-        winner.transpose().map_err(|_reason| StateFault::Row("transactions (remnant)"))
+        winner.transpose().map_err(|_reason| StateFault::UnreadableRow("transactions (remnant)"))
     }
 }
 
 fn winner_bytes(row: &[u8]) -> Option<&[u8]> {
-    row.get(codec::PLACES_BYTES..)?.strip_prefix(&[FORMAT])
+    row.get(codec::LOCATION_BYTES..)?.strip_prefix(&[FORMAT])
 }
 
 /// The stored form of a retained event, which omits the transaction id and the log position.
@@ -70,12 +70,12 @@ struct EventRow {
 
 /// The first batch that must stay on disk, and its first log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct FirstWhole {
+pub(super) struct FirstRetainedBatch {
     pub(super) batch: u64,
     pub(super) sequence: Sequence,
 }
 
-impl From<Mark> for FirstWhole {
+impl From<Mark> for FirstRetainedBatch {
     fn from(mark: Mark) -> Self {
         Self { batch: mark.batch, sequence: mark.sequence }
     }
@@ -83,15 +83,15 @@ impl From<Mark> for FirstWhole {
 
 /// The reference and event rows that one flush extracts from pruned batches.
 #[derive(Debug)]
-pub(super) struct Remnants {
+pub(super) struct RetainedReferences {
     /// The rows to write, as (log position, key, value).
     rows: Vec<(Sequence, Vec<u8>, Vec<u8>)>,
     /// The first batch that `rows` covers. The range ends before `next`.
-    first: FirstWhole,
-    next: FirstWhole,
+    first: FirstRetainedBatch,
+    next: FirstRetainedBatch,
 }
 
-impl Remnants {
+impl RetainedReferences {
     /// Extracts the retained references of the next batches that have left the history. With a large backlog, one flush
     /// processes only twice as many bytes of batches as it writes, plus a fixed allowance, so that pruning catches up
     /// gradually.
@@ -101,11 +101,11 @@ impl Remnants {
             let core = memory.next_flushed();
             (core.remembered_from(), core.history.beginning(), memory.current.bytes())
         };
-        let mut remnants = Self::after(state.kv.get(Table::Meta, FIRST_WHOLE)?.as_deref(), remembered)?;
+        let mut remnants = Self::after(state.kv.get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), remembered)?;
         let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
         while remnants.next.batch < kept.batch && bytes <= bytes_max {
             let batch = state.query(|view| view.unpruned_batch(remnants.next.batch))?;
-            let batch = batch.ok_or(StateFault::Row("batches (missing)"))?;
+            let batch = batch.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
             let references = state.read().core.references.clone();
             let claimed_at = |key: &TermsId| Ok(state.query(|view| view.claim(key))?.map(|claim| claim.sequence));
             remnants.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
@@ -117,8 +117,8 @@ impl Remnants {
     /// Creates an empty set of rows that resumes at the batch in `stored`, the store's [`FIRST_RETAINED_BATCH_KEY`]
     /// row.
     pub(super) fn after(stored: Option<&[u8]>, remembered: Mark) -> Result<Self, StateFault> {
-        let stored = stored.map(FirstWhole::try_from_slice).transpose();
-        let stored = stored.map_err(|_reason| StateFault::Row("meta/first-whole-batch"))?;
+        let stored = stored.map(FirstRetainedBatch::try_from_slice).transpose();
+        let stored = stored.map_err(|_reason| StateFault::UnreadableRow("meta/first-whole-batch"))?;
         let first = stored.unwrap_or(remembered.into()).max(remembered.into());
         Ok(Self { rows: Vec::new(), first, next: first })
     }
@@ -150,20 +150,20 @@ impl Remnants {
                     continue;
                 }
                 let mut row = [codec::places(sequence, head.batch).as_slice(), &[FORMAT]].concat();
-                append_canonical_bytes(&mut row, &Winner { transaction: record.transaction, settled_event });
+                append_canonical_bytes(&mut row, &FirstCommit { transaction: record.transaction, settled_event });
                 self.rows.push((sequence, key.as_bytes().to_vec(), row));
             }
             for event in events.into_iter().filter(|event| !event.references.is_empty() || is_refund(event)) {
                 let SettlementEvent { number, kind, terms, legs, nonce, allocations, references, .. } = event;
                 let row = EventRow { number, kind, terms, legs, nonce, allocations, references };
-                let key = [key(EVENT, sequence).as_slice(), &number.to_be_bytes()].concat();
+                let key = [key(EVENT_PREFIX, sequence).as_slice(), &number.to_be_bytes()].concat();
                 self.rows.push((sequence, key, canonical_bytes(&row)));
             }
         }
         if let Some((last, ..)) = self.rows.get(rows_before..).and_then(<[_]>::last) {
-            self.rows.push((*last, key(HEAD, *last), canonical_bytes(head)));
+            self.rows.push((*last, key(HEAD_PREFIX, *last), canonical_bytes(head)));
         }
-        self.next = FirstWhole { batch: head.batch + 1, sequence: head.size };
+        self.next = FirstRetainedBatch { batch: head.batch + 1, sequence: head.size };
         Ok(())
     }
 
@@ -175,12 +175,12 @@ impl Remnants {
             changes.put(Table::Transactions, key, row);
         }
         if self.next > remembered.into() {
-            changes.put(Table::Meta, FIRST_WHOLE, &canonical_bytes(&self.next));
+            changes.put(Table::Meta, FIRST_RETAINED_BATCH_KEY, &canonical_bytes(&self.next));
         }
     }
 
     /// The first batch that has to stay once the rows are durable.
-    pub(super) fn first_whole(&self, remembered: Mark) -> FirstWhole {
+    pub(super) fn first_whole(&self, remembered: Mark) -> FirstRetainedBatch {
         self.next.max(remembered.into())
     }
 
@@ -201,7 +201,7 @@ fn key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
 
 /// Returns the log position of a row that was retained from a pruned batch, or `None` for any other row.
 pub(super) fn place_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
-    match key.strip_prefix(EVENT).or_else(|| key.strip_prefix(HEAD)) {
+    match key.strip_prefix(EVENT_PREFIX).or_else(|| key.strip_prefix(HEAD_PREFIX)) {
         Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
         None => winner_bytes(value).and(codec::read_transaction(value)).map(|(place, _)| place),
     }
@@ -214,7 +214,7 @@ pub(super) const fn is_refund(event: &SettlementEvent) -> bool {
 
 /// Returns whether any event of the transaction at `sequence` was retained from its pruned batch.
 pub(super) fn has_events(store: StoreReader<'_>, sequence: Sequence) -> Result<bool, StateFault> {
-    Ok(!store.scan(Table::Transactions, &key(EVENT, sequence), &[], 1)?.is_empty())
+    Ok(!store.scan(Table::Transactions, &key(EVENT_PREFIX, sequence), &[], 1)?.is_empty())
 }
 
 /// Returns the retained events of a pruned transaction, and the head after its batch.
@@ -225,12 +225,12 @@ pub(super) fn events(
 ) -> Result<(Vec<SettlementEvent>, Head), StateFault> {
     let event = |row: &[u8]| {
         let EventRow { number, kind, terms, legs, nonce, allocations, references } =
-            EventRow::try_from_slice(row).map_err(|_reason| StateFault::Row("transactions (event)"))?;
+            EventRow::try_from_slice(row).map_err(|_reason| StateFault::UnreadableRow("transactions (event)"))?;
         Ok(SettlementEvent { transaction, sequence, number, kind, terms, legs, nonce, allocations, references })
     };
-    let rows = kv.scan(Table::Transactions, &key(EVENT, sequence), &[], usize::MAX)?;
+    let rows = kv.scan(Table::Transactions, &key(EVENT_PREFIX, sequence), &[], usize::MAX)?;
     let events = rows.iter().map(|(_, row)| event(row)).collect::<Result<_, StateFault>>()?;
-    let heads = kv.scan(Table::Transactions, HEAD, &key(HEAD, sequence), 1)?;
+    let heads = kv.scan(Table::Transactions, HEAD_PREFIX, &key(HEAD_PREFIX, sequence), 1)?;
     let head = heads.first().and_then(|(_, row)| Head::try_from_slice(row).ok());
-    Ok((events, head.ok_or(StateFault::Row("transactions (head)"))?))
+    Ok((events, head.ok_or(StateFault::UnreadableRow("transactions (head)"))?))
 }

@@ -10,26 +10,26 @@ use ledger::protocol::Protocol;
 use storage::{DetachedContent, SnapshotSource};
 
 use super::overlay::Overlay;
-use super::{CoreRow, LedgerState, Memory, StateCopy, StateFault, StatePart, lock};
+use super::{CoreRow, LedgerState, MemoryState, StateExport, StateFault, StatePart, lock};
 
 /// The log entry that marks a snapshot point, at which a governed ledger's state is exported. It consists of the
 /// protocol version, a zero log time, and a unique tag.
-pub const SEAL_ENTRY: &[u8] = &[Protocol::GOVERNORS.number(), 0, 0, 0, 0, 0, 0, 0, 0, 4];
+pub const SNAPSHOT_POINT_ENTRY: &[u8] = &[Protocol::GOVERNORS.number(), 0, 0, 0, 0, 0, 0, 0, 0, 4];
 /// The number of state exports retained, so that a node can finish reading one while other nodes request newer ones.
-const COPIES_MAX: usize = 3;
+const EXPORTS_MAX: usize = 3;
 
 /// An overlay that accepts no further changes, with the core row as of its last entry.
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(super) struct FrozenChanges {
     pub(super) changes: Overlay,
     pub(super) core: CoreRow,
 }
 
-impl Memory {
+impl MemoryState {
     /// Freezes and returns the current overlay, replacing it with an empty one.
-    pub(super) fn cut(&mut self) -> Sealed {
+    pub(super) fn cut(&mut self) -> FrozenChanges {
         let successor = self.current.successor(&self.core.history);
-        Sealed { changes: std::mem::replace(&mut self.current, successor), core: self.core.clone() }
+        FrozenChanges { changes: std::mem::replace(&mut self.current, successor), core: self.core.clone() }
     }
 
     /// Returns the core row that the next flush would write if it started now.
@@ -62,7 +62,7 @@ impl LedgerState {
 
     /// Returns the retained state exports, oldest first.
     #[must_use]
-    pub fn copies(&self) -> Vec<Arc<StateCopy>> {
+    pub fn copies(&self) -> Vec<Arc<StateExport>> {
         lock(&self.copies).iter().cloned().collect()
     }
 
@@ -82,10 +82,10 @@ impl LedgerState {
         self.flushed_copy().map(|copy| self.keep_copy(copy))
     }
 
-    fn flushed_copy(&self) -> Result<StateCopy, StateFault> {
+    fn flushed_copy(&self) -> Result<StateExport, StateFault> {
         self.flush()?;
         let _no_flush = self.lock_flushing_urgently();
-        self.copy(DetachedContent::Present)
+        self.copy(DetachedContent::Current)
     }
 
     /// Returns the head and the hash of the state that decides outcomes. Reads the whole state, calling `progress` with
@@ -102,14 +102,14 @@ impl LedgerState {
         }
     }
 
-    pub(super) fn copy(&self, content: DetachedContent<'_>) -> Result<StateCopy, StateFault> {
-        StateCopy::open(self.kv.detach(content)?, &self.identity, self.limits)
+    pub(super) fn copy(&self, content: DetachedContent<'_>) -> Result<StateExport, StateFault> {
+        StateExport::open(self.kv.detach(content)?, &self.identity, self.limits)
     }
 
-    pub(super) fn keep_copy(&self, copy: StateCopy) {
+    pub(super) fn keep_copy(&self, copy: StateExport) {
         let mut copies = lock(&self.copies);
         copies.push_back(Arc::new(copy));
-        let oldest = (copies.len() > COPIES_MAX).then(|| copies.pop_front());
+        let oldest = (copies.len() > EXPORTS_MAX).then(|| copies.pop_front());
         // release the lock first, because removing the oldest export's files takes time
         drop(copies);
         drop(oldest);

@@ -7,11 +7,11 @@ use foldhash::HashMap;
 use ledger::apply::BatchEffects;
 use ledger::{OutputId, Sequence, TransactionId};
 
-use super::codec::{self, SpentKey, SpentMark};
+use super::codec::{self, SpentKey, SpentOutputRef};
 use super::lock;
 
 #[derive(Debug, Default)]
-pub(super) struct Spent {
+pub(super) struct SpentOutputs {
     outputs: Vec<SpentOutput>,
     index: Mutex<SpentIndex>,
 }
@@ -21,14 +21,14 @@ struct SpentIndex {
     /// The number of spent outputs that have been indexed so far.
     indexed: usize,
     /// The position of each output in the list of spent outputs, keyed by its creating transaction and its reference.
-    positions: HashMap<(Sequence, SpentMark), usize>,
+    positions: HashMap<(Sequence, SpentOutputRef), usize>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct SpentOutput {
     creator: Sequence,
     spender: Sequence,
-    mark: SpentMark,
+    mark: SpentOutputRef,
     winner: TransactionId,
 }
 
@@ -38,7 +38,7 @@ impl SpentOutput {
     }
 }
 
-impl Spent {
+impl SpentOutputs {
     /// Creates an empty list with the capacity for as many outputs as this list holds.
     pub(super) fn successor(&self) -> Self {
         Self { outputs: Vec::with_capacity(self.outputs.len()), ..Self::default() }
@@ -58,7 +58,7 @@ impl Spent {
             self.outputs.push(SpentOutput {
                 creator: consumed.output.place.sequence,
                 spender: consumed.spender,
-                mark: SpentMark::new(consumed.output.place.index, &consumed.output.id),
+                mark: SpentOutputRef::new(consumed.output.place.index, &consumed.output.id),
                 winner: spender.expect("outputs are consumed in the order of the batch").transaction,
             });
         }
@@ -71,10 +71,10 @@ impl Spent {
             positions.entry((output.creator, output.mark)).or_insert(position);
         }
         *indexed = self.outputs.len();
-        positions.get(&(creator, SpentMark::new(index, id))).map(|position| self.outputs[*position].winner)
+        positions.get(&(creator, SpentOutputRef::new(index, id))).map(|position| self.outputs[*position].winner)
     }
 
-    /// Emits, in key order, the `Spent` rows of outputs created at log position `first` or later.
+    /// Emits, in key order, the `SpentOutputs` rows of outputs created at log position `first` or later.
     pub(super) fn emit(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
         let kept = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
         let mut order: Vec<(SpentKey, usize)> = kept.map(|(position, output)| (output.key(), position)).collect();

@@ -19,35 +19,36 @@ use ledger::view::{LedgerView, LiveOutput, Place, ViewFault};
 use ledger::{AssetType, Hash, LogTime, Origin, OutputId, Party, RecordedOutcome, Sequence, TermsId, TransactionId};
 use storage::{KvChanges, KvStore, StorageFault, Table};
 
-use super::codec::{self, OwnerKey, SpentKey, SpentMark};
+use super::codec::{self, OwnerKey, SpentKey, SpentOutputRef};
 use super::overlay::Overlay;
 use super::query::StoreReader;
 use super::references::Claim;
-use super::unspent::LiveChange;
+use super::unspent::UnspentChange;
 use super::{
-    BatchRecord, CoreRow, Flushed, Governance, Memory, Registry, StateFault, assets, governance, policies, restore_hold,
+    BatchRecord, CoreRow, FlushedOverlay, Governance, MemoryState, Registry, StateFault, assets, governance, policies,
+    restore_hold,
 };
 
 /// The `Meta` key of the core row, which holds the ledger-wide metadata.
-pub(super) const CORE: &[u8] = b"core";
+pub(super) const CORE_KEY: &[u8] = b"core";
 /// Key in `Meta` of the registry.
-pub(super) const REGISTRY: &[u8] = b"registry";
+pub(super) const REGISTRY_KEY: &[u8] = b"registry";
 /// The `Meta` key of the reference retention state.
-const REFERENCES: &[u8] = b"references";
+const REFERENCES_KEY: &[u8] = b"references";
 /// The `Meta` key of the settings that the governors signed most recently.
-const GOVERNANCE: &[u8] = b"governance";
+const GOVERNANCE_KEY: &[u8] = b"governance";
 /// Key in `Meta` of a row that only a private ledger has.
-const PRIVATE: &[u8] = b"private";
+const PRIVATE_KEY: &[u8] = b"private";
 /// Key in `Meta` of the last restore under governors.
-pub(super) const RESTORED: &[u8] = b"restored";
+pub(super) const RESTORED_KEY: &[u8] = b"restored";
 /// Key in `Meta` of the evidence boundary.
-pub(super) const EVIDENCE: &[u8] = b"evidence";
+pub(super) const EVIDENCE_KEY: &[u8] = b"evidence";
 /// Key in `Meta` of the setting that lets pruning ignore the provers.
-const PRUNE_UNATTESTED: &[u8] = b"prune-unattested";
+const PRUNE_UNATTESTED_KEY: &[u8] = b"prune-unattested";
 /// Key in `Meta` of the proved and archived batches.
-pub(super) const COVERAGE: &[u8] = b"coverage";
+pub(super) const COVERAGE_KEY: &[u8] = b"coverage";
 /// Key in `Meta` of the acknowledged gaps, and of whether pruning waits for the archive.
-const COVERAGE_SETTINGS: &[u8] = b"coverage-settings";
+const COVERAGE_SETTINGS_KEY: &[u8] = b"coverage-settings";
 
 pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
     read_core_from(&|key| kv.get(Table::Meta, key), identity)
@@ -57,39 +58,39 @@ pub(super) fn read_core(kv: &dyn KvStore, identity: &LedgerIdentity) -> Result<C
 pub(super) type ReadMeta<'a> = dyn Fn(&[u8]) -> Result<Option<Bytes>, StorageFault> + 'a;
 
 pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> Result<CoreRow, StateFault> {
-    let Some(row) = meta(CORE)? else {
+    let Some(row) = meta(CORE_KEY)? else {
         return Ok(CoreRow::genesis(identity));
     };
-    let mut core = CoreRow::read(&row).ok_or(StateFault::Row("meta/core"))?;
-    let registry = meta(REGISTRY)?.map(|row| Registry::try_from_slice(&row));
-    core.registry = registry.transpose().map_err(|_reason| StateFault::Row("meta/registry"))?;
+    let mut core = CoreRow::read(&row).ok_or(StateFault::UnreadableRow("meta/core"))?;
+    let registry = meta(REGISTRY_KEY)?.map(|row| Registry::try_from_slice(&row));
+    core.registry = registry.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/registry"))?;
     if (Protocol::REFERENCES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
-        let references = meta(REFERENCES)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
-        core.references = Some(references.ok_or(StateFault::Row("meta/references"))?);
-        let governance = meta(GOVERNANCE)?.map(|row| Governance::try_from_slice(&row));
-        core.governance = governance.transpose().map_err(|_reason| StateFault::Row("meta/governance"))?;
-        let restored = meta(RESTORED)?.map(|row| borsh::from_slice(&row));
-        core.restored = restored.transpose().map_err(|_reason| StateFault::Row("meta/restored"))?;
-        core.is_private = meta(PRIVATE)?.is_some();
+        let references = meta(REFERENCES_KEY)?.and_then(|row| ReferenceMemory::try_from_slice(&row).ok());
+        core.references = Some(references.ok_or(StateFault::UnreadableRow("meta/references"))?);
+        let governance = meta(GOVERNANCE_KEY)?.map(|row| Governance::try_from_slice(&row));
+        core.governance = governance.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/governance"))?;
+        let restored = meta(RESTORED_KEY)?.map(|row| borsh::from_slice(&row));
+        core.restored = restored.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/restored"))?;
+        core.is_private = meta(PRIVATE_KEY)?.is_some();
     }
     if (Protocol::PRUNING_WAITS..=Protocol::NEWEST).contains(&core.configuration.protocol) {
-        let evidence = meta(EVIDENCE)?.and_then(|row| borsh::from_slice(&row).ok());
-        core.evidence = Some(evidence.ok_or(StateFault::Row("meta/evidence"))?);
-        let is_allowed = meta(PRUNE_UNATTESTED)?.and_then(|row| borsh::from_slice(&row).ok());
-        core.prunes_unattested = is_allowed.ok_or(StateFault::Row("meta/prune-unattested"))?;
+        let evidence = meta(EVIDENCE_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.evidence = Some(evidence.ok_or(StateFault::UnreadableRow("meta/evidence"))?);
+        let is_allowed = meta(PRUNE_UNATTESTED_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.prunes_unattested = is_allowed.ok_or(StateFault::UnreadableRow("meta/prune-unattested"))?;
     }
     if (Protocol::POLICIES..=Protocol::NEWEST).contains(&core.configuration.protocol) {
-        let summary = meta(policies::SUMMARY)?.and_then(|row| borsh::from_slice(&row).ok());
+        let summary = meta(policies::SUMMARY_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
         core.policies = Some(summary.ok_or(StateFault::PoliciesCorrupt("their digest is missing"))?);
     }
     if (Protocol::COVERAGE..=Protocol::NEWEST).contains(&core.configuration.protocol) {
-        let coverage = meta(COVERAGE)?.and_then(|row| borsh::from_slice(&row).ok());
-        core.coverage = Some(coverage.ok_or(StateFault::Row("meta/coverage"))?);
-        let settings = meta(COVERAGE_SETTINGS)?.and_then(|row| borsh::from_slice(&row).ok());
-        core.coverage_settings = settings.ok_or(StateFault::Row("meta/coverage-settings"))?;
+        let coverage = meta(COVERAGE_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.coverage = Some(coverage.ok_or(StateFault::UnreadableRow("meta/coverage"))?);
+        let settings = meta(COVERAGE_SETTINGS_KEY)?.and_then(|row| borsh::from_slice(&row).ok());
+        core.coverage_settings = settings.ok_or(StateFault::UnreadableRow("meta/coverage-settings"))?;
     }
-    let hold = meta(restore_hold::HOLD)?.map(|row| borsh::from_slice(&row).map(Arc::new));
-    core.hold = hold.transpose().map_err(|_reason| StateFault::Row("meta/restore-hold"))?;
+    let hold = meta(restore_hold::RESTORE_HOLD_KEY)?.map(|row| borsh::from_slice(&row).map(Arc::new));
+    core.hold = hold.transpose().map_err(|_reason| StateFault::UnreadableRow("meta/restore-hold"))?;
     let head = core.commitments.head();
     if (head.cluster, head.group) != (identity.cluster, identity.group) {
         return Err(StateFault::OtherLedger);
@@ -108,7 +109,7 @@ pub(super) fn check_live(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFa
     loop {
         let page = kv.scan(Table::Live, &[], &from, ROWS_PER_SCAN)?;
         for (key, _) in &page {
-            let id: [u8; 32] = key.as_ref().try_into().map_err(|_reason| StateFault::Row("live (key)"))?;
+            let id: [u8; 32] = key.as_ref().try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
             digest.insert(&OutputId::from_bytes(id));
             rows += 1;
         }
@@ -159,10 +160,10 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     sort_by_id(&mut live, |(id, _)| id.as_bytes());
     for (id, change) in &live {
         match change {
-            LiveChange::Created(output) => {
+            UnspentChange::Created(output) => {
                 encode(&|row| codec::append_live(row, output), changes, Table::Live, id.as_bytes());
             }
-            LiveChange::Consumed(_) => changes.delete(Table::Live, id.as_bytes()),
+            UnspentChange::Consumed(_) => changes.delete(Table::Live, id.as_bytes()),
         }
     }
     Overlay::emit_owners(&live, &mut |key, held| match held {
@@ -197,36 +198,41 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     for (key, row) in &overlay.attestations {
         changes.put(Table::Attestations, key, row);
     }
-    encode(&|row| core.append(row), changes, Table::Meta, CORE);
+    encode(&|row| core.append(row), changes, Table::Meta, CORE_KEY);
     if let Some(registry) = &core.registry {
-        encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, REGISTRY);
+        encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, REGISTRY_KEY);
     }
     if let Some(references) = &core.references {
-        encode(&|row| append_canonical_bytes(row, references), changes, Table::Meta, REFERENCES);
+        encode(&|row| append_canonical_bytes(row, references), changes, Table::Meta, REFERENCES_KEY);
     }
     if let Some(governance) = &core.governance {
-        encode(&|row| append_canonical_bytes(row, governance), changes, Table::Meta, GOVERNANCE);
+        encode(&|row| append_canonical_bytes(row, governance), changes, Table::Meta, GOVERNANCE_KEY);
     }
     if let Some(evidence) = &core.evidence {
-        encode(&|row| append_canonical_bytes(row, evidence), changes, Table::Meta, EVIDENCE);
-        encode(&|row| row.push(core.prunes_unattested.into()), changes, Table::Meta, PRUNE_UNATTESTED);
+        encode(&|row| append_canonical_bytes(row, evidence), changes, Table::Meta, EVIDENCE_KEY);
+        encode(&|row| row.push(core.prunes_unattested.into()), changes, Table::Meta, PRUNE_UNATTESTED_KEY);
     }
     if let Some(coverage) = &core.coverage {
-        encode(&|row| append_canonical_bytes(row, coverage), changes, Table::Meta, COVERAGE);
-        encode(&|row| append_canonical_bytes(row, &core.coverage_settings), changes, Table::Meta, COVERAGE_SETTINGS);
+        encode(&|row| append_canonical_bytes(row, coverage), changes, Table::Meta, COVERAGE_KEY);
+        encode(
+            &|row| append_canonical_bytes(row, &core.coverage_settings),
+            changes,
+            Table::Meta,
+            COVERAGE_SETTINGS_KEY,
+        );
     }
     overlay.policies.emit(changes);
     if let Some(summary) = &core.policies {
-        encode(&|row| append_canonical_bytes(row, summary), changes, Table::Meta, policies::SUMMARY);
+        encode(&|row| append_canonical_bytes(row, summary), changes, Table::Meta, policies::SUMMARY_KEY);
     }
     if let Some(hold) = &core.hold {
-        encode(&|row| append_canonical_bytes(row, &**hold), changes, Table::Meta, restore_hold::HOLD);
+        encode(&|row| append_canonical_bytes(row, &**hold), changes, Table::Meta, restore_hold::RESTORE_HOLD_KEY);
     }
     if core.is_private {
-        encode(&|row| row.push(1), changes, Table::Meta, PRIVATE);
+        encode(&|row| row.push(1), changes, Table::Meta, PRIVATE_KEY);
     }
     if let Some(restored) = &core.restored {
-        encode(&|row| append_canonical_bytes(row, restored), changes, Table::Meta, RESTORED);
+        encode(&|row| append_canonical_bytes(row, restored), changes, Table::Meta, RESTORED_KEY);
     }
     for (number, signed) in &overlay.signed_changes {
         encode(&|row| append_canonical_bytes(row, signed), changes, Table::Meta, &governance::key(*number));
@@ -235,11 +241,12 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
 
 pub(super) fn read_refund(store: StoreReader<'_>, terms: &TermsId) -> Result<Option<Refund>, StateFault> {
     let row = store.get(Table::Transactions, &codec::refund_key(terms))?;
-    row.map(|row| Refund::try_from_slice(&row).map_err(|_reason| StateFault::Row("transactions (refund)"))).transpose()
+    row.map(|row| Refund::try_from_slice(&row).map_err(|_reason| StateFault::UnreadableRow("transactions (refund)")))
+        .transpose()
 }
 
 pub(super) fn read_batch(value: &[u8]) -> Result<BatchRecord, StateFault> {
-    BatchRecord::try_from_slice(value).map_err(|_reason| StateFault::Row("batches"))
+    BatchRecord::try_from_slice(value).map_err(|_reason| StateFault::UnreadableRow("batches"))
 }
 
 /// A transaction's log position and batch number.
@@ -248,7 +255,7 @@ type TransactionLocation = (Sequence, u64);
 /// A consistent read view over the in-memory overlays and the store.
 pub(super) struct View<'a> {
     pub(super) store: StoreReader<'a>,
-    pub(super) memory: &'a Memory,
+    pub(super) memory: &'a MemoryState,
 }
 
 impl View<'_> {
@@ -267,16 +274,16 @@ impl View<'_> {
         std::iter::once(&self.memory.current).chain(self.memory.sealed.as_ref().map(|sealed| &sealed.changes))
     }
 
-    fn flushed(&self) -> Option<&Flushed> {
+    fn flushed(&self) -> Option<&FlushedOverlay> {
         self.memory.flushed.as_ref()
     }
 
     pub(super) fn live_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
         match self.overlays().find_map(|overlay| overlay.live.get(id)) {
-            Some(LiveChange::Created(output)) => Ok(Some(**output)),
-            Some(LiveChange::Consumed(_)) => Ok(None),
+            Some(UnspentChange::Created(output)) => Ok(Some(**output)),
+            Some(UnspentChange::Consumed(_)) => Ok(None),
             None => match self.store.get(Table::Live, id.as_bytes())? {
-                Some(value) => codec::read_live(*id, &value).map(Some).ok_or(StateFault::Row("live")),
+                Some(value) => codec::read_live(*id, &value).map(Some).ok_or(StateFault::UnreadableRow("live")),
                 None => Ok(None),
             },
         }
@@ -292,8 +299,8 @@ impl View<'_> {
     pub(super) fn recent_place(&self, id: &OutputId) -> Option<Option<Place>> {
         let older = || self.overlays().skip(1).find_map(|overlay| overlay.live.get(id));
         Some(match self.memory.current.live.get(id).or_else(older)? {
-            LiveChange::Created(output) => Some(output.place),
-            LiveChange::Consumed(_) => None,
+            UnspentChange::Created(output) => Some(output.place),
+            UnspentChange::Consumed(_) => None,
         })
     }
 
@@ -313,7 +320,9 @@ impl View<'_> {
         let found = match self.overlays().find_map(|overlay| overlay.transactions.get(id)) {
             Some(places) => Some((*places, None)),
             None => match self.stored_row(id.as_bytes())? {
-                Some(row) => Some((codec::read_transaction(&row).ok_or(StateFault::Row("transactions"))?, Some(row))),
+                Some(row) => {
+                    Some((codec::read_transaction(&row).ok_or(StateFault::UnreadableRow("transactions"))?, Some(row)))
+                }
                 None => None,
             },
         };
@@ -418,7 +427,9 @@ impl View<'_> {
             && let Some((key, root)) = self.store.scan(Table::Heads, &[], &from, 1)?.first()
         {
             let found = codec::read_head_key(key).zip(root.as_ref().try_into().ok());
-            return found.map(|((size, batch), root)| Some((size, batch, root))).ok_or(StateFault::Row("heads"));
+            return found
+                .map(|((size, batch), root)| Some((size, batch, root)))
+                .ok_or(StateFault::UnreadableRow("heads"));
         }
         let older = self.flushed().map(|flushed| &*flushed.changes).into_iter().chain(self.unflushed().rev());
         let mut found = older.filter_map(|overlay| overlay.heads.range((size, beginning.batch)..).next());
@@ -483,7 +494,7 @@ impl<'a> StoredOwners<'a> {
             let rows = self.store.scan(Table::Owners, self.prefix, &self.from, self.page)?;
             let full = rows.len() == self.page;
             for (key, _) in rows.iter() {
-                self.read.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::Row("owners"))?);
+                self.read.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::UnreadableRow("owners"))?);
             }
             match rows.last() {
                 // double the page size each time, because another page is needed when many stored outputs are already
@@ -533,8 +544,8 @@ impl LedgerView for View<'_> {
         // the scan needs no limit, because a group of 256 outputs has at most 256 rows
         let group = SpentKey::new(sequence, origin.index, Sequence::default()).prefix();
         for (_, value) in self.store.scan(Table::Spent, &group, &[], usize::MAX).map_err(view_fault)?.iter() {
-            let row = codec::read_spent(value, SpentMark::new(origin.index, id));
-            if let (winner, true) = row.ok_or_else(|| view_fault(StateFault::Row("spent")))? {
+            let row = codec::read_spent(value, SpentOutputRef::new(origin.index, id));
+            if let (winner, true) = row.ok_or_else(|| view_fault(StateFault::UnreadableRow("spent")))? {
                 return Ok(Some(winner));
             }
         }
@@ -549,7 +560,7 @@ impl LedgerView for View<'_> {
         };
         outcome
             .map(|outcome| Some((sequence, outcome)))
-            .ok_or_else(|| view_fault(StateFault::Row("transactions (outcome)")))
+            .ok_or_else(|| view_fault(StateFault::UnreadableRow("transactions (outcome)")))
     }
 
     /// Returns false if the transaction cannot have been sequenced. A new transaction usually expires later than every
@@ -575,7 +586,7 @@ impl LedgerView for View<'_> {
         let keys = self.owner_keys(&codec::positions_prefix(owner, asset), None, limit).map_err(view_fault)?;
         let output = |key: &OwnerKey| {
             let output = self.live_output(&key.output()).map_err(view_fault)?;
-            output.ok_or_else(|| view_fault(StateFault::Row("owners (void)")))
+            output.ok_or_else(|| view_fault(StateFault::UnreadableRow("owners (void)")))
         };
         keys.iter().map(output).collect()
     }

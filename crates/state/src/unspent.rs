@@ -7,13 +7,13 @@ use super::codec::OwnerKey;
 
 /// The creation or consumption of an output, as recorded in an overlay.
 #[derive(Debug, Clone)]
-pub(super) enum LiveChange {
+pub(super) enum UnspentChange {
     Created(Box<LiveOutput>),
     /// The output is in an older layer and was consumed. Holds its key in the table of owners.
     Consumed(Box<OwnerKey>),
 }
 
-impl LiveChange {
+impl UnspentChange {
     /// Returns the output's key in the `Owners` table, and whether the output is unspent.
     pub(super) fn owner(&self) -> (OwnerKey, bool) {
         match self {

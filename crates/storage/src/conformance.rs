@@ -206,9 +206,9 @@ pub async fn log_finishes_queued_batches_when_dropped(open: OpenLog<'_>) {
 }
 
 /// Accepts strings and arrays as keys and values.
-struct PutRows<'a>(&'a mut dyn KvChanges);
+struct RowWriter<'a>(&'a mut dyn KvChanges);
 
-impl PutRows<'_> {
+impl RowWriter<'_> {
     fn put(&mut self, table: Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
         self.0.put(table, key.as_ref(), value.as_ref());
         self
@@ -220,8 +220,8 @@ impl PutRows<'_> {
     }
 }
 
-fn write(kv: &Arc<dyn KvStore>, build: impl Fn(&mut PutRows<'_>)) {
-    kv.write(WriteOptions::default(), &|changes| build(&mut PutRows(changes))).expect("the disk works");
+fn write(kv: &Arc<dyn KvStore>, build: impl Fn(&mut RowWriter<'_>)) {
+    kv.write(WriteOptions::default(), &|changes| build(&mut RowWriter(changes))).expect("the disk works");
 }
 
 fn value(kv: &Arc<dyn KvStore>, table: Table, key: &str) -> Option<String> {
@@ -346,7 +346,7 @@ pub fn kv_detaches_tables(open: OpenKv<'_>) {
     put("a");
     let snapshot = checkpoint(&kv, "a");
     put("b");
-    let contents = [DetachedContent::Empty, DetachedContent::Checkpoint(&*snapshot), DetachedContent::Present];
+    let contents = [DetachedContent::Empty, DetachedContent::Checkpoint(&*snapshot), DetachedContent::Current];
     let [empty, earlier, present] = contents.map(|content| kv.detach(content).expect("the disk works"));
     put("c");
     for (tables, expected) in [(&empty, "x"), (&earlier, "a x"), (&present, "a b x")] {

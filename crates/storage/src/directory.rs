@@ -1,6 +1,6 @@
 //! Exclusive ownership of a data directory: locks the directory and checks its format and node identity.
 //!
-//! Files: `LOCK` (held while open), `IDENTITY` (opaque bytes given at creation), `FORMAT` (name and version; written
+//! Files: `LOCK_FILE` (held while open), `IDENTITY_FILE` (opaque bytes given at creation), `FORMAT_FILE` (name and version; written
 //! last, so a directory without it was never completed). Names with `.partial` are unfinished work of a process that
 //! died. They are removed at the next start.
 
@@ -24,10 +24,10 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Marks names of unfinished files and directories.
-pub(crate) const PARTIAL: &str = ".partial";
-const LOCK: &str = "LOCK";
-const IDENTITY: &str = "IDENTITY";
-const FORMAT: &str = "FORMAT";
+pub(crate) const PARTIAL_SUFFIX: &str = ".partial";
+const LOCK_FILE: &str = "LOCK";
+const IDENTITY_FILE: &str = "IDENTITY";
+const FORMAT_FILE: &str = "FORMAT";
 
 /// A claimed data directory. Dropping it releases the lock.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Directory {
         create(path)?;
         let lock = lock(path)?;
         discard_partial(path)?;
-        let fresh = match read_optional(&path.join(FORMAT))? {
+        let fresh = match read_optional(&path.join(FORMAT_FILE))? {
             Some(found) if found == format.as_bytes() => false,
             Some(found) => return Err(unknown_format(path, readable(&found), format)),
             None => true,
@@ -68,7 +68,7 @@ impl Directory {
     /// Marks a new directory as complete. From then on, a missing file is a fault.
     pub(crate) fn complete(&mut self) -> Result<(), StorageFault> {
         if self.fresh {
-            replace_file(&self.path.join(FORMAT), self.format.as_bytes())?;
+            replace_file(&self.path.join(FORMAT_FILE), self.format.as_bytes())?;
             self.fresh = false;
         }
         Ok(())
@@ -76,7 +76,7 @@ impl Directory {
 
     /// Checks the files that the next [`Self::claim`] requires. Describes each faulty file and its remedy.
     pub(crate) fn verify(&self) -> Vec<String> {
-        let files = [(FORMAT, self.format.as_bytes()), (IDENTITY, self.identity.as_slice())];
+        let files = [(FORMAT_FILE, self.format.as_bytes()), (IDENTITY_FILE, self.identity.as_slice())];
         files.into_iter().filter_map(|(name, expected)| verify_file(&self.path.join(name), expected)).collect()
     }
 
@@ -94,12 +94,12 @@ impl Directory {
 #[must_use]
 pub fn is_created(path: &Path) -> bool {
     // if the directory cannot be read, opening it reports why
-    path.join(FORMAT).try_exists().unwrap_or(true)
+    path.join(FORMAT_FILE).try_exists().unwrap_or(true)
 }
 
 /// The identity with which a log or a store was created in this directory, if there is one.
 pub fn stored_identity(path: &Path) -> Result<Option<Vec<u8>>, StorageFault> {
-    read_optional(&path.join(IDENTITY))
+    read_optional(&path.join(IDENTITY_FILE))
 }
 
 /// Compares a small file on the disk with its expected content.
@@ -122,7 +122,7 @@ pub(crate) fn verify_file(file: &Path, expected: &[u8]) -> Option<String> {
 /// time through the cache, and a twentieth with direct I/O.
 pub(crate) fn supports_direct_io(path: &Path) -> bool {
     let flags = OFlags::DIRECT.bits().cast_signed();
-    let name = path.with_file_name(format!("DIRECT{PARTIAL}"));
+    let name = path.with_file_name(format!("DIRECT{PARTIAL_SUFFIX}"));
     let opened = OpenOptions::new().create(true).truncate(false).write(true).custom_flags(flags).open(&name);
     // a file that cannot be removed now is removed at the next start
     drop(fs::remove_file(&name));
@@ -130,7 +130,7 @@ pub(crate) fn supports_direct_io(path: &Path) -> bool {
 }
 
 fn lock(path: &Path) -> Result<File, StorageFault> {
-    let name = path.join(LOCK);
+    let name = path.join(LOCK_FILE);
     let failed = |error| StorageFault::from_io(error, "locking the directory", &name);
     let mut file =
         OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&name).map_err(failed)?;
@@ -158,9 +158,9 @@ fn lock(path: &Path) -> Result<File, StorageFault> {
     Ok(file)
 }
 
-/// A directory without `FORMAT` may contain only what an interrupted creation leaves behind.
+/// A directory without `FORMAT_FILE` may contain only what an interrupted creation leaves behind.
 fn refuse_foreign(path: &Path, format: &'static str) -> Result<(), StorageFault> {
-    let ours = [LOCK, IDENTITY, "CURRENT_LEDGER", "ledger-1", "segments", "snapshots", "lost+found"];
+    let ours = [LOCK_FILE, IDENTITY_FILE, "CURRENT_LEDGER", "ledger-1", "segments", "snapshots", "lost+found"];
     match names(path)?.into_iter().find(|name| !ours.contains(&name.as_str())) {
         Some(name) => Err(unknown_format(path, format!("no FORMAT file, but \"{name}\""), format)),
         None => Ok(()),
@@ -172,7 +172,7 @@ fn unknown_format(path: &Path, found: String, supported: &'static str) -> Storag
 }
 
 fn check_identity(path: &Path, identity: &[u8], fresh: bool) -> Result<(), StorageFault> {
-    let file = path.join(IDENTITY);
+    let file = path.join(IDENTITY_FILE);
     match read_optional(&file)? {
         Some(found) if found == identity => Ok(()),
         Some(found) => Err(StorageFault::WrongIdentity {
@@ -206,7 +206,7 @@ pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
 
 /// Removes the unfinished work of a process that died.
 pub(crate) fn discard_partial(path: &Path) -> Result<(), StorageFault> {
-    for name in names(path)?.into_iter().filter(|name| name.contains(PARTIAL)) {
+    for name in names(path)?.into_iter().filter(|name| name.contains(PARTIAL_SUFFIX)) {
         remove(&path.join(name))?;
     }
     Ok(())

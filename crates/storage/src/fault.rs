@@ -34,7 +34,7 @@ pub enum StorageFault {
          trusted: keep the node stopped, set its data directory aside, and add it to the cluster as a new node under \
          a new node id", location = .location.display()
     )]
-    Hole {
+    MissingEntry {
         /// Directory of the log.
         location: PathBuf,
         /// The first index that is missing, or that should not be there.
@@ -155,7 +155,7 @@ impl StorageFault {
     /// Whether stored data is corrupt.
     #[must_use]
     pub const fn is_corruption(&self) -> bool {
-        matches!(self, Self::Corruption { .. } | Self::Hole { .. })
+        matches!(self, Self::Corruption { .. } | Self::MissingEntry { .. })
     }
 
     /// The cause without the general advice, for callers that know the remedy.

@@ -18,8 +18,8 @@ pub(crate) use rocks::{Expiries, filtered_blocks};
 
 /// The number of snapshots that a store retains: the newest for new readers, and the previous snapshot for readers that
 /// are still using it.
-pub const SNAPSHOTS_KEPT: usize = 2;
-const _: () = assert!(SNAPSHOTS_KEPT > 0, "the newest snapshot is never removed");
+pub const SNAPSHOTS_RETAINED: usize = 2;
+const _: () = assert!(SNAPSHOTS_RETAINED > 0, "the newest snapshot is never removed");
 
 /// A store of tables. All calls block. Every implementation must pass [`crate::conformance::kv_store`].
 pub trait KvStore: Send + Sync + Debug + 'static {
@@ -148,7 +148,7 @@ pub enum DetachedContent<'a> {
     /// No rows.
     Empty,
     /// The store's current rows.
-    Present,
+    Current,
     /// The rows of one of the store's own checkpoints.
     Checkpoint(&'a dyn SnapshotSource),
 }

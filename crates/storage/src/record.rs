@@ -12,7 +12,7 @@ pub const FRAME_BYTES: usize = TAG_BYTES + CHECKSUM_BYTES;
 
 /// Why [`unseal`] rejects stored bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Damage {
+pub enum RecordCorruption {
     /// Too short to hold a frame.
     #[error("only {length} bytes are left of the record")]
     Short {
@@ -59,17 +59,17 @@ pub(crate) fn payload_bytes(sealed_bytes: u32) -> usize {
 ///
 /// # Errors
 /// The frame is truncated, fails its checksum or has another tag.
-pub fn unseal(tag: u64, sealed: &Bytes) -> Result<Bytes, Damage> {
-    let short = Damage::Short { length: sealed.len() };
+pub fn unseal(tag: u64, sealed: &Bytes) -> Result<Bytes, RecordCorruption> {
+    let short = RecordCorruption::Short { length: sealed.len() };
     let (stored_tag, rest) = sealed.split_first_chunk::<TAG_BYTES>().ok_or(short)?;
     let (stored, payload) = rest.split_first_chunk::<CHECKSUM_BYTES>().ok_or(short)?;
     let (stored, computed) = (u32::from_be_bytes(*stored), checksum(stored_tag, payload));
     if stored != computed {
-        return Err(Damage::Checksum { stored, computed });
+        return Err(RecordCorruption::Checksum { stored, computed });
     }
     let found = u64::from_be_bytes(*stored_tag);
     if found != tag {
-        return Err(Damage::Misplaced { found });
+        return Err(RecordCorruption::Misplaced { found });
     }
     Ok(sealed.slice(FRAME_BYTES..))
 }
@@ -97,14 +97,17 @@ mod tests {
         for position in 0..sealed.len() {
             let mut damaged = sealed.clone();
             damaged[position] ^= 0x10;
-            assert!(matches!(unseal(7, &Bytes::from(damaged)), Err(Damage::Checksum { .. })), "byte {position}");
+            assert!(
+                matches!(unseal(7, &Bytes::from(damaged)), Err(RecordCorruption::Checksum { .. })),
+                "byte {position}"
+            );
         }
     }
 
     #[test]
     fn a_cut_or_misplaced_record_is_noticed() {
         let sealed = Bytes::from(seal(7, b"settlement"));
-        assert_eq!(unseal(7, &sealed.slice(..11)), Err(Damage::Short { length: 11 }));
-        assert_eq!(unseal(8, &sealed), Err(Damage::Misplaced { found: 7 }));
+        assert_eq!(unseal(7, &sealed.slice(..11)), Err(RecordCorruption::Short { length: 11 }));
+        assert_eq!(unseal(8, &sealed), Err(RecordCorruption::Misplaced { found: 7 }));
     }
 }

@@ -24,7 +24,7 @@ const CACHE_BYTES_MAX: usize = 512 << 20;
 /// Filter bits per row. Compacted files bypass the page cache, so each false positive costs a disk read.
 const FILTER_BITS: u8 = 14;
 /// The number of sorted runs that triggers compaction. A lookup queries the filter of every run.
-const SORTED_RUNS: i32 = 6;
+const COMPACTION_TRIGGER_RUNS: i32 = 6;
 
 /// A key and its value.
 type Row = (Box<[u8]>, Box<[u8]>);
@@ -155,7 +155,7 @@ fn options(expiries: &Expiries, cache: &Cache) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&filtered_blocks(cache, FILTER_BITS.into()));
     options.set_compaction_style(DBCompactionStyle::Universal);
-    options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
+    options.set_level_zero_file_num_compaction_trigger(COMPACTION_TRIGGER_RUNS);
     // Rows consist mostly of hashes, which do not compress.
     options.set_compression_type(DBCompressionType::None);
     options.set_target_file_size_base(1 << 30);

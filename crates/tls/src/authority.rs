@@ -19,16 +19,16 @@ use crate::files::{Files, OwnFiles};
 use crate::role::Role;
 
 /// Names of the CA's files in its directory.
-const CERTIFICATE: &str = "ca.crt";
-const KEY: &str = "ca.key";
+const CA_CERTIFICATE_FILE: &str = "ca.crt";
+const CA_KEY_FILE: &str = "ca.key";
 /// The validity period of a CA: ten years, which outlasts the hardware that it was created on. To rotate earlier,
 /// create a new CA.
-const AUTHORITY_DAYS: u64 = 3_650;
+const CA_VALIDITY_DAYS: u64 = 3_650;
 /// Certificates are valid from one hour before they are issued, for machines whose clocks are behind.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
 /// The number of bytes of the key's hash that a CA's name includes, so that different CAs have different names.
-const NAME_BYTES: usize = 6;
+const CA_NAME_HASH_BYTES: usize = 6;
 
 /// Names in the certificate of every server, for calls from its own machine.
 pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -63,7 +63,7 @@ pub struct Authority {
 
 /// A certificate that was issued, and its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The files that the certificate's owner needs.
     pub files: Files,
     /// The role in the certificate.
@@ -80,8 +80,8 @@ impl Authority {
         let key = KeyPair::generate().map_err(certificate("generating the CA key"))?;
         let params = authority_params(&key);
         let made = params.self_signed(&key).map_err(certificate("creating the CA"))?;
-        write_new(&directory.join(KEY), &key.serialize_pem(), 0o600)?;
-        write_new(&directory.join(CERTIFICATE), &made.pem(), 0o644)?;
+        write_new(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
+        write_new(&directory.join(CA_CERTIFICATE_FILE), &made.pem(), 0o644)?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
     }
 
@@ -90,7 +90,7 @@ impl Authority {
     /// # Errors
     /// If the directory has no CA, or the CA's key cannot be read.
     pub fn open(directory: &Path) -> Result<Self, AuthorityFault> {
-        let path = directory.join(KEY);
+        let path = directory.join(CA_KEY_FILE);
         let text = seams::files::read_text(&path).map_err(file(&path))?;
         let key = KeyPair::from_pem(&text).map_err(certificate("reading the CA key"))?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(authority_params(&key), key) })
@@ -101,13 +101,13 @@ impl Authority {
     /// # Errors
     /// If the CA can be neither opened nor created.
     pub fn open_or_make(directory: &Path) -> Result<Self, AuthorityFault> {
-        if directory.join(KEY).exists() { Self::open(directory) } else { Self::make(directory) }
+        if directory.join(CA_KEY_FILE).exists() { Self::open(directory) } else { Self::make(directory) }
     }
 
     /// The path of the CA's certificate.
     #[must_use]
     pub fn certificate(&self) -> PathBuf {
-        self.directory.join(CERTIFICATE)
+        self.directory.join(CA_CERTIFICATE_FILE)
     }
 
     /// Copies the CA's certificate into a directory, next to the certificates that are issued there.
@@ -115,7 +115,7 @@ impl Authority {
     /// # Errors
     /// If the certificate cannot be read or written.
     pub fn copy_to(&self, directory: &Path) -> Result<PathBuf, AuthorityFault> {
-        let (own, copy) = (self.certificate(), directory.join(CERTIFICATE));
+        let (own, copy) = (self.certificate(), directory.join(CA_CERTIFICATE_FILE));
         let text = seams::files::read_text(&own).map_err(file(&own))?;
         replace(&copy, &text, 0o644)?;
         Ok(copy)
@@ -133,7 +133,7 @@ impl Authority {
         valid: Duration,
         directory: &Path,
         file_name: &str,
-    ) -> Result<Issued, AuthorityFault> {
+    ) -> Result<IssuedCertificate, AuthorityFault> {
         let until = SystemTime::now() + valid;
         self.issue_until(role, names, until, directory, file_name)
     }
@@ -150,7 +150,7 @@ impl Authority {
         valid: Duration,
         directory: &Path,
         file_name: &str,
-    ) -> Result<Issued, AuthorityFault> {
+    ) -> Result<IssuedCertificate, AuthorityFault> {
         let params = params_of(subject, role, names, SystemTime::now() + valid)?;
         self.write(&params, role, directory, file_name)
     }
@@ -166,7 +166,7 @@ impl Authority {
         until: SystemTime,
         directory: &Path,
         file_name: &str,
-    ) -> Result<Issued, AuthorityFault> {
+    ) -> Result<IssuedCertificate, AuthorityFault> {
         self.write(&params_of(&own_name(role), role, names, until)?, role, directory, file_name)
     }
 
@@ -176,7 +176,7 @@ impl Authority {
         role: Role,
         directory: &Path,
         file_name: &str,
-    ) -> Result<Issued, AuthorityFault> {
+    ) -> Result<IssuedCertificate, AuthorityFault> {
         let key = KeyPair::generate().map_err(certificate("creating a key"))?;
         let issued = params.signed_by(&key, &self.issuer).map_err(certificate("issuing a certificate"))?;
         fs::create_dir_all(directory).map_err(file(directory))?;
@@ -186,7 +186,7 @@ impl Authority {
         };
         replace(&own.key, &key.serialize_pem(), 0o600)?;
         replace(&own.certificate, &issued.pem(), 0o644)?;
-        Ok(Issued { files: Files { authority: self.certificate(), own: Some(own) }, role })
+        Ok(IssuedCertificate { files: Files { authority: self.certificate(), own: Some(own) }, role })
     }
 }
 
@@ -207,10 +207,10 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let id = params.key_identifier(key);
-    let id: String = id.iter().take(NAME_BYTES).map(|byte| format!("{byte:02x}")).collect();
+    let id: String = id.iter().take(CA_NAME_HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
     params.distinguished_name.push(DnType::CommonName, format!("Seriatim authority {id}"));
     let now = SystemTime::now();
-    (params.not_before, params.not_after) = times(now, now + DAY * u32::try_from(AUTHORITY_DAYS).unwrap_or(u32::MAX));
+    (params.not_before, params.not_after) = times(now, now + DAY * u32::try_from(CA_VALIDITY_DAYS).unwrap_or(u32::MAX));
     params
 }
 

@@ -85,9 +85,9 @@ pub fn secured_fault<'a>(fault: &'a (dyn Error + 'static)) -> Option<&'a Connect
 
 /// The role that the server has to have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expectation {
+pub enum ExpectedServerRole {
     /// No role is required, and only the certificate's host name is checked. Used for services outside the cluster.
-    Anybody,
+    Any,
     /// The server must be a node, a validator or a prover.
     Server,
     /// The server must be a node, a validator, a prover or a desk.
@@ -98,10 +98,10 @@ pub enum Expectation {
     Node(u64),
 }
 
-impl Expectation {
+impl ExpectedServerRole {
     fn is_met(self, found: Option<Role>) -> bool {
         match self {
-            Self::Anybody => true,
+            Self::Any => true,
             Self::Server => matches!(found, Some(Role::Node(_) | Role::Validator | Role::Prover)),
             Self::ServerOrDesk => found.is_some_and(Role::serves),
             Self::AnyNode => found.is_some_and(Role::is_node),
@@ -110,10 +110,10 @@ impl Expectation {
     }
 }
 
-impl fmt::Display for Expectation {
+impl fmt::Display for ExpectedServerRole {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Anybody => formatter.write_str("anybody"),
+            Self::Any => formatter.write_str("anybody"),
             Self::Server => formatter.write_str("a node, a validator or a prover"),
             Self::ServerOrDesk => formatter.write_str("a node, a validator, a prover or a desk"),
             Self::AnyNode => formatter.write_str("a node"),
@@ -122,14 +122,14 @@ impl fmt::Display for Expectation {
     }
 }
 
-type ExpectationSource = Arc<dyn Fn() -> Expectation + Send + Sync>;
+type ExpectedRoleSource = Arc<dyn Fn() -> ExpectedServerRole + Send + Sync>;
 
 /// Makes secured connections for gRPC. Clones share the role that was last found at the other end.
 #[derive(Clone)]
 pub struct Connector {
     identity: Identity,
     by_name: bool,
-    expecting: ExpectationSource,
+    expecting: ExpectedRoleSource,
     found: Arc<Mutex<Option<Role>>>,
 }
 
@@ -144,23 +144,26 @@ impl Connector {
     /// host name.
     #[must_use]
     pub fn to_nodes(identity: Identity) -> Self {
-        Self::new(identity, true, Arc::new(|| Expectation::AnyNode))
+        Self::new(identity, true, Arc::new(|| ExpectedServerRole::AnyNode))
     }
 
     /// Connects to a service outside the cluster, whose certificate must contain the host name that is called.
     #[must_use]
     pub fn to_others(identity: Identity) -> Self {
-        Self::new(identity, true, Arc::new(|| Expectation::Anybody))
+        Self::new(identity, true, Arc::new(|| ExpectedServerRole::Any))
     }
 
     /// Creates a connector for traffic within a cluster. The server must have the role that `expected_role` returns for
     /// each new connection. The host name is not checked.
     #[must_use]
-    pub fn between_roles(identity: Identity, expecting: impl Fn() -> Expectation + Send + Sync + 'static) -> Self {
+    pub fn between_roles(
+        identity: Identity,
+        expecting: impl Fn() -> ExpectedServerRole + Send + Sync + 'static,
+    ) -> Self {
         Self::new(identity, false, Arc::new(expecting))
     }
 
-    fn new(identity: Identity, by_name: bool, expecting: ExpectationSource) -> Self {
+    fn new(identity: Identity, by_name: bool, expecting: ExpectedRoleSource) -> Self {
         Self { identity, by_name, expecting, found: Arc::default() }
     }
 
@@ -209,7 +212,7 @@ impl Identity {
     /// If the connection cannot be made.
     pub async fn connect_http(&self, host: &str, port: u16, by_name: bool) -> Result<SecuredStream, ConnectFault> {
         let (config, name) = (self.client_config(by_name), server_name(host)?);
-        let secure = |stream| handshake(&config, &name, Expectation::ServerOrDesk, stream);
+        let secure = |stream| handshake(&config, &name, ExpectedServerRole::ServerOrDesk, stream);
         let ((stream, _), _) = dial(host, port, DEFAULT_TIMEOUT, secure).await?;
         Ok(stream)
     }
@@ -224,7 +227,7 @@ fn server_name(host: &str) -> Result<ServerName<'static>, ConnectFault> {
 async fn handshake(
     config: &Arc<rustls::ClientConfig>,
     name: &ServerName<'static>,
-    expected: Expectation,
+    expected: ExpectedServerRole,
     stream: TcpStream,
 ) -> Result<(SecuredStream, Option<Role>), ConnectFault> {
     let connected = TlsConnector::from(Arc::clone(config)).connect(name.clone(), stream).await;

@@ -24,23 +24,23 @@ const THREADS_MAX: usize = 128;
 /// Beyond this many names, the unused name with the oldest lookup is evicted.
 const NAMES_MAX: usize = 1_024;
 /// A result is reused for this long, so that retries do not flood the name server.
-const REUSED_FOR: Duration = Duration::from_millis(100);
+const RESULT_TTL: Duration = Duration::from_millis(100);
 /// The pause between lookups of a name whose last lookup has failed, while a connection uses one of its old addresses.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lookup may take before the previous addresses are used (the Resolution Delay of RFC 8305).
 const RESOLUTION_DELAY: Duration = Duration::from_millis(50);
 /// A lookup that takes this long is reported. It is the shortest timeout that `resolv.conf` allows.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
+const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a slow or failed lookup is reported, unless another lookup follows.
-const REPORTED_FOR: Duration = Duration::from_secs(60);
+const PROBLEM_REPORT_PERIOD: Duration = Duration::from_secs(60);
 /// The maximum time by which a host's first lookup extends a timeout. By default, glibc tries three name servers twice,
 /// for 5 s each.
 const FIRST_LOOKUP_MAX: Duration = Duration::from_secs(30);
 
 static NAMES: Mutex<BTreeMap<String, Arc<HostName>>> = Mutex::new(BTreeMap::new());
 /// The id of the process that filled [`NAMES`].
-static NAMES_PROCESS: AtomicU32 = AtomicU32::new(0);
-static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
+static NAMES_OWNER_PID: AtomicU32 = AtomicU32::new(0);
+static THREAD_PERMITS: Semaphore = Semaphore::const_new(THREADS_MAX);
 
 /// The addresses of a host, for libraries that open their own connections. If the lookup is slow or fails, these are the last
 /// known addresses.
@@ -101,7 +101,7 @@ pub fn lookup_problems() -> Vec<String> {
 fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
     let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     let process = std::process::id();
-    if NAMES_PROCESS.swap(process, Ordering::Relaxed) != process {
+    if NAMES_OWNER_PID.swap(process, Ordering::Relaxed) != process {
         // A forked child has none of its parent's threads, so inherited lookups would never finish.
         std::mem::forget(std::mem::take(&mut *names));
     }
@@ -272,7 +272,7 @@ impl HostName {
     fn start_lookup(self: &Arc<Self>) {
         let started = Instant::now();
         let claim = |state: &mut NameState| {
-            let is_due = state.pending_since.is_none() && state.latest.as_ref().is_none_or(|it| it.age() >= REUSED_FOR);
+            let is_due = state.pending_since.is_none() && state.latest.as_ref().is_none_or(|it| it.age() >= RESULT_TTL);
             if is_due {
                 state.pending_since = Some(started);
             }
@@ -282,7 +282,8 @@ impl HostName {
             return;
         }
         let name = Arc::clone(self);
-        let permit = THREADS.try_acquire().map_err(|_exhausted| io::Error::other("too many lookups are pending"));
+        let permit =
+            THREAD_PERMITS.try_acquire().map_err(|_exhausted| io::Error::other("too many lookups are pending"));
         let spawned = permit.and_then(|permit| {
             std::thread::Builder::new().name("name-lookup".to_owned()).spawn(move || {
                 name.finish_lookup(started, (name.lookup)(&name.host));
@@ -313,15 +314,15 @@ impl HostName {
 
     fn problem(&self) -> Option<String> {
         let (state, host) = (self.state.borrow(), &self.host);
-        let finished = state.latest.as_ref().filter(|latest| latest.age() < REPORTED_FOR).and_then(|latest| {
-            let (seconds, is_slow) = (latest.duration.as_secs(), latest.duration >= SLOW_AFTER);
+        let finished = state.latest.as_ref().filter(|latest| latest.age() < PROBLEM_REPORT_PERIOD).and_then(|latest| {
+            let (seconds, is_slow) = (latest.duration.as_secs(), latest.duration >= SLOW_LOOKUP_THRESHOLD);
             match &latest.error {
                 None => is_slow.then(|| format!("took {seconds} s")),
                 Some(error) if is_slow => Some(format!("failed after {seconds} s: {error}")),
                 Some(error) => (!state.addresses.is_empty()).then(|| format!("failed: {error}")),
             }
         });
-        let pending = state.pending_since.map(|started| started.elapsed()).filter(|age| *age >= SLOW_AFTER);
+        let pending = state.pending_since.map(|started| started.elapsed()).filter(|age| *age >= SLOW_LOOKUP_THRESHOLD);
         let outcome = finished.or(pending.map(|age| format!("has been pending for {} s", age.as_secs())))?;
         Some(format!("the DNS lookup of {host} {outcome}"))
     }

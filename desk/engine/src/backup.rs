@@ -22,19 +22,19 @@ use rusqlite::{Connection, OpenFlags};
 use serde::Serialize;
 
 use crate::base::disk::LOCK_TIMEOUT;
-use crate::base::disk::key_directory::KeyFolder;
+use crate::base::disk::key_directory::KeyDirectory;
 use crate::base::error::DeskFault;
 use crate::base::sqlite::{format_of, is_locked};
-use crate::history::journal::file::FILE;
+use crate::history::journal::file::FILE_NAME;
 use crate::instructions;
 
-const OUTBOX: &str = "outbox";
+const OUTBOX_DIRECTORY: &str = "outbox";
 /// The databases other than the journal. Each is copied as a point-in-time snapshot.
-const DATABASES: [&str; 3] = [instructions::store::FILE, "results.sqlite", "movements.sqlite"];
-const KEYS: &str = "keys";
+const DATABASES: [&str; 3] = [instructions::store::FILE_NAME, "results.sqlite", "movements.sqlite"];
+const KEYS_DIRECTORY: &str = "keys";
 /// The file that records the locations of files outside the data directory. Each line has a default file name, a space
 /// and a path.
-const LOCATIONS: &str = "locations.txt";
+const LOCATIONS_FILE: &str = "locations.txt";
 /// The size in bytes of the largest file that is inspected as a possible key file.
 const KEY_FILE_BYTES_MAX: u64 = 4_096;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,7 +53,7 @@ pub struct DeskLocations {
 impl DeskLocations {
     /// Records these locations in the data directory, so that a backup can find the files.
     pub fn note_in(self, data_dir: &Path) -> Result<(), DeskFault> {
-        let (file, mut lines) = (data_dir.join(LOCATIONS), Vec::new());
+        let (file, mut lines) = (data_dir.join(LOCATIONS_FILE), Vec::new());
         for (name, path) in self.named().into_iter().filter_map(|(name, path)| Some((name, path?))) {
             if !is_same_file(&path, &data_dir.join(name)) {
                 let path = std::path::absolute(&path).map_err(|fault| DeskFault::file(&path, fault))?;
@@ -66,15 +66,15 @@ impl DeskLocations {
 
     /// Pairs each location with its default name in the data directory.
     fn named(self) -> [(&'static str, Option<PathBuf>); 3] {
-        [(KEYS, self.keys), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
+        [(KEYS_DIRECTORY, self.keys), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
     }
 
     /// Returns the files that are not in their default locations. Paths in `self` override the paths that the desk has
     /// recorded.
     fn elsewhere(self, data_dir: &Path) -> Result<Vec<(&'static str, PathBuf)>, DeskFault> {
-        let noted = match seams::files::read_text(&data_dir.join(LOCATIONS)) {
+        let noted = match seams::files::read_text(&data_dir.join(LOCATIONS_FILE)) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
-            noted => noted.map_err(|fault| DeskFault::file(&data_dir.join(LOCATIONS), fault))?,
+            noted => noted.map_err(|fault| DeskFault::file(&data_dir.join(LOCATIONS_FILE), fault))?,
         };
         let noted =
             |name: &str| noted.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(Into::into));
@@ -125,9 +125,9 @@ pub fn back_up(
     target: &Path,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<DeskBackup, DeskFault> {
-    if let Err(fault) = fs::metadata(data_dir.join(FILE)) {
+    if let Err(fault) = fs::metadata(data_dir.join(FILE_NAME)) {
         let why = format!("{fault}. Specify the desk's data directory with --data-dir, and run as the desk's user");
-        return Err(DeskFault::file(&data_dir.join(FILE), why));
+        return Err(DeskFault::file(&data_dir.join(FILE_NAME), why));
     }
     let elsewhere = &locations.elsewhere(data_dir)?;
     let sources = elsewhere.iter().map(|(_, path)| path.as_path()).chain([data_dir]);
@@ -182,9 +182,12 @@ impl DeskBackup {
         into: &Path,
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<(), DeskFault> {
-        let key_folder =
-            elsewhere.iter().find(|(name, _)| *name == KEYS).map_or_else(|| data_dir.join(KEYS), |it| it.1.clone());
-        for file in KeyFolder(key_folder.clone()).party_paths()?.values().filter_map(|path| PartyFile::load(path).ok())
+        let key_folder = elsewhere
+            .iter()
+            .find(|(name, _)| *name == KEYS_DIRECTORY)
+            .map_or_else(|| data_dir.join(KEYS_DIRECTORY), |it| it.1.clone());
+        for file in
+            KeyDirectory(key_folder.clone()).party_paths()?.values().filter_map(|path| PartyFile::load(path).ok())
         {
             let copy = PartyFile::load(&data_dir.join(format!("policies/{}.party", file.party.address())));
             let policy = copy
@@ -195,8 +198,8 @@ impl DeskBackup {
                 .last_policy();
             self.parties.push((file, policy));
         }
-        self.copy(&data_dir.join(OUTBOX), &into.join(OUTBOX))?;
-        self.copy_journal(&data_dir.join(FILE), &into.join(FILE), progress)?;
+        self.copy(&data_dir.join(OUTBOX_DIRECTORY), &into.join(OUTBOX_DIRECTORY))?;
+        self.copy_journal(&data_dir.join(FILE_NAME), &into.join(FILE_NAME), progress)?;
         for name in DATABASES.into_iter().filter(|name| data_dir.join(name).exists()) {
             self.copy_database(&data_dir.join(name), &into.join(name))?;
         }
@@ -206,8 +209,8 @@ impl DeskBackup {
         for name in names_in(data_dir)? {
             let text = name.to_string_lossy();
             let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_part_of_database);
-            if [OUTBOX, LOCATIONS, "lost+found"].contains(&&*text)
-                || is_copied(FILE)
+            if [OUTBOX_DIRECTORY, LOCATIONS_FILE, "lost+found"].contains(&&*text)
+                || is_copied(FILE_NAME)
                 || DATABASES.into_iter().any(is_copied)
             {
                 continue;
@@ -218,8 +221,8 @@ impl DeskBackup {
             self.copy(&data_dir.join(&name), &copy)?;
         }
 
-        self.copy_policy_keys(&key_folder, &into.join(KEYS))?;
-        let keys = names_in(&into.join(KEYS)).unwrap_or_default();
+        self.copy_policy_keys(&key_folder, &into.join(KEYS_DIRECTORY))?;
+        let keys = names_in(&into.join(KEYS_DIRECTORY)).unwrap_or_default();
         self.keys += keys.iter().filter(|name| name.extension().is_some_and(|extension| extension == "key")).count();
         sync(into)
     }
@@ -228,11 +231,11 @@ impl DeskBackup {
     /// have replaced it while the directory was copied.
     fn copy_policy_keys(&mut self, from: &Path, into: &Path) -> Result<(), DeskFault> {
         let unusable = |fault| DeskFault::Settings(format!("{fault}. No backup was created"));
-        for (name, original) in KeyFolder(from.to_owned()).party_paths()? {
+        for (name, original) in KeyDirectory(from.to_owned()).party_paths()? {
             let mut file = PartyFile::load(&original).map_err(unusable)?;
             let name = PathBuf::from(match original.strip_prefix(from) {
                 Ok(own) => own.as_os_str().to_owned(),
-                Err(_linked) => format!("{}.party", KeyFolder::stem_of(&name)).into(),
+                Err(_linked) => format!("{}.party", KeyDirectory::stem_of(&name)).into(),
             });
             for (index, source) in file.keys.iter_mut().enumerate() {
                 let KeySource::File(path) = source else {
@@ -309,7 +312,7 @@ impl DeskBackup {
 
     fn copy_database(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
         create(to).map_err(|fault| DeskFault::file(to, fault))?;
-        let mark = |()| match from.ends_with(instructions::store::FILE) {
+        let mark = |()| match from.ends_with(instructions::store::FILE_NAME) {
             true => Connection::open(to)?.execute_batch(instructions::store::MARK_AS_BACKUP),
             false => Ok(()),
         };

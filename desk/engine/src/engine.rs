@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::base::keys::KeyService;
-use crate::base::recent_activity::Pulse;
-use crate::files::{Files, LineRunner, Matcher, Planner, Spool, Standings};
+use crate::base::recent_activity::RecentActivity;
+use crate::files::{Files, LineRunner, LineStates, Matcher, Planner, Spool};
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
@@ -22,13 +22,13 @@ use crate::history::holdings::Holdings;
 use crate::history::journal::{self, Journal, former_parties};
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
-use crate::history::proofs::ProofKeeper;
+use crate::history::proofs::ProofArchiver;
 use crate::history::reader::Reader;
-use crate::history::references::References;
+use crate::history::references::ReferenceResolver;
 use crate::history::statements::{MovementStore, Statements};
 use crate::history::view::Presenter;
-use crate::history::warnings::Warnings;
-use crate::instructions::{Day, DayDependencies, InstructionFile};
+use crate::history::warnings::PruningWarnings;
+use crate::instructions::{InstructionDependencies, InstructionFile, InstructionService};
 use crate::settle::control_log::ControlLog;
 use crate::settle::daily_totals::DailyTotals;
 use crate::settle::decimals::DecimalsGuard;
@@ -67,20 +67,20 @@ pub struct Engine {
     names: Arc<Names>,
     assets: Arc<Assets>,
     presenter: Arc<Presenter>,
-    pulse: Arc<Pulse>,
+    pulse: Arc<RecentActivity>,
     follower: Arc<Follower>,
     lookup: Arc<Lookup>,
     direct: Arc<DirectSender>,
     settler: Arc<Settler>,
     dry_runs: Arc<DryRuns>,
-    day: Arc<Day>,
+    day: Arc<InstructionService>,
     signing: ExternalSigning,
     holdings: Arc<Holdings>,
     statements: Statements,
     spool: Arc<Spool>,
     files: Files,
     reader: Reader,
-    proofs: ProofKeeper,
+    proofs: ProofArchiver,
     recovery: Recovery,
     /// Whether the engine has caught up with the ledger since it started.
     started: watch::Sender<bool>,
@@ -102,7 +102,7 @@ impl Engine {
             }
         })?;
         let former = || {
-            let file = folder.join(journal::file::FILE);
+            let file = folder.join(journal::file::FILE_NAME);
             // If the journal is unreadable, open it to get a descriptive error, unless it is about to be replaced.
             let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
             former_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
@@ -110,20 +110,20 @@ impl Engine {
         let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
         let (day_file, rules) =
-            InstructionFile::open(&disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE)))?;
-        let journal = Journal::open(&*disk, &folder.join(journal::file::FILE), new_journal.then(|| client.now()))?;
+            InstructionFile::open(&disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE_NAME)))?;
+        let journal = Journal::open(&*disk, &folder.join(journal::file::FILE_NAME), new_journal.then(|| client.now()))?;
 
-        let pulse = Arc::new(Pulse::default());
+        let pulse = Arc::new(RecentActivity::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
         let calendar = Calendar::new(&client, &pulse, rules.days.clone());
         let assets = Assets::new(&client, &journal, &names);
         let follower = Follower::new(&client, &journal, &names, &assets, &pulse);
-        let warnings = Warnings::new(&client, &names, &follower);
+        let warnings = PruningWarnings::new(&client, &names, &follower);
         let presenter = Presenter::new(&client, &names, &assets, &warnings);
         let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);
         let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
         let gate = SettlementGate::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
-        let resolver = Resolver::new(&names, &assets, References::new(&journal, &lookup));
+        let resolver = Resolver::new(&names, &assets, ReferenceResolver::new(&journal, &lookup));
         let direct = DirectSender::new(&client, &outbox, &names, &assets, &follower);
         let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
         let committer = Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct, &presenter);
@@ -131,7 +131,8 @@ impl Engine {
         let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &pulse);
         let spool = Spool::new(&client, &disk, folder.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
-        let matcher = Matcher::new(&client, Standings::new(&journal, &lookup), &follower, &names, &presenter, &settler);
+        let matcher =
+            Matcher::new(&client, LineStates::new(&journal, &lookup), &follower, &names, &presenter, &settler);
         let holdings = Holdings::new(&client, &pulse);
         let set_aside_at = new_journal.then(|| client.now());
         let movements = MovementStore::open(&*disk, &folder, set_aside_at)?;
@@ -148,7 +149,7 @@ impl Engine {
             strategies: Arc::clone(&strategies),
             presenter: Arc::clone(&presenter),
         });
-        let parts = DayDependencies {
+        let parts = InstructionDependencies {
             client: client.clone(),
             disk: Arc::clone(&disk),
             outbox: outbox.clone(),
@@ -165,14 +166,14 @@ impl Engine {
             holdings: Arc::clone(&holdings),
             presenter: Arc::clone(&presenter),
         };
-        let day = Day::new(day_file, &parts);
+        let day = InstructionService::new(day_file, &parts);
         let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &day, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
             files: Files::new(&spool, &folder, &follower, &warnings, &holdings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &assets, &follower, started.subscribe()),
-            proofs: ProofKeeper::new(&client, &journal, &follower),
+            proofs: ProofArchiver::new(&client, &journal, &follower),
             statements: Statements::new(&client, &journal, &names, &follower, &holdings, &calendar, movements),
             started,
             client,
@@ -269,7 +270,7 @@ impl Engine {
     }
 
     /// Returns the store of settlement proofs, which also covers settlements that the ledger has pruned.
-    pub fn proofs(&self) -> &ProofKeeper {
+    pub fn proofs(&self) -> &ProofArchiver {
         &self.proofs
     }
 
@@ -289,7 +290,7 @@ impl Engine {
     }
 
     /// Rates and latencies of the last two minutes.
-    pub fn pulse(&self) -> &Pulse {
+    pub fn pulse(&self) -> &RecentActivity {
         &self.pulse
     }
 
@@ -314,7 +315,7 @@ impl Engine {
     }
 
     /// Returns the service that queues instructions until they can settle.
-    pub fn day(&self) -> &Arc<Day> {
+    pub fn day(&self) -> &Arc<InstructionService> {
         &self.day
     }
 

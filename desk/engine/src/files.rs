@@ -35,8 +35,8 @@ use futures::stream::BoxStream;
 use ledger::Party;
 use proto::Problem;
 use trades::{
-    DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, KnownNames, NamedMapping, ReadingOptions,
-    ReviewFault, TableReading, UnreadableFile,
+    DateOrder, DecimalMark, FileMapping, FileQuestions, FileReview, NameResolver, NamedMapping, ReadingOptions,
+    ReadingReport, ReviewFault, UnreadableFile,
 };
 
 use crate::base::disk::DeskDisk;
@@ -44,11 +44,11 @@ use crate::base::error::EngineError;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
 use crate::history::names::Names;
-use crate::history::warnings::Warnings;
+use crate::history::warnings::PruningWarnings;
 use crate::model::caller::Caller;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
-pub(crate) use immediate::line_state::Standings;
+pub(crate) use immediate::line_state::LineStates;
 pub(crate) use immediate::matching::Matcher;
 pub(crate) use lines::LineRunner;
 use lines::{FileSender, LineSource};
@@ -57,7 +57,7 @@ use spool::spool_failed;
 use sums::FileSums;
 
 pub use mappings::{Mappings, SavedMapping};
-pub use report::{FileAnswer, LineReport};
+pub use report::{LineReport, ResponseFile};
 pub use spool::{Spool, SpooledFile};
 pub use sums::FileSumView;
 
@@ -111,12 +111,12 @@ pub struct ReviewedFile {
     /// The file's content. For a workbook, this is the unpacked sheets.
     file: SpooledFile,
     owners: Vec<Party>,
-    wishes: FileWishes,
+    wishes: ExecutionOptions,
 }
 
 /// The subset of [`FileOptions`] that applies after the file has been read.
 #[derive(Debug, Clone, Copy)]
-struct FileWishes {
+struct ExecutionOptions {
     dry_run: bool,
     with_sums: bool,
     keep: bool,
@@ -126,7 +126,7 @@ struct FileWishes {
 impl ReviewedFile {
     /// Returns how the file's columns are interpreted, or `None` for ISO 20022.
     #[must_use]
-    pub const fn reading(&self) -> Option<&TableReading> {
+    pub const fn reading(&self) -> Option<&ReadingReport> {
         self.review.reading()
     }
 
@@ -162,15 +162,15 @@ pub struct FileRun {
     /// further lines from starting, and execution pauses while a few thousand reports are unread.
     pub reports: BoxStream<'static, Result<LineReport, Problem>>,
     /// Builds the response file from the reports.
-    pub answer: FileAnswer,
+    pub answer: ResponseFile,
     /// Whether the file's totals are so large that its new instructions need approval.
     pub needs_approval: bool,
-    pub(crate) course: FileCourse,
+    pub(crate) course: ExecutionPlan,
 }
 
 /// How a file is carried out.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FileCourse {
+pub(crate) struct ExecutionPlan {
     pub(crate) is_dry_run: bool,
     pub(crate) is_kept: bool,
     /// The last batch in the journal when execution began.
@@ -189,7 +189,7 @@ pub struct Files {
     disk: Arc<dyn DeskDisk>,
     names: Arc<Names>,
     follower: Arc<Follower>,
-    warnings: Arc<Warnings>,
+    warnings: Arc<PruningWarnings>,
     holdings: Arc<Holdings>,
     spool: Arc<Spool>,
     mappings: Arc<Mappings>,
@@ -201,7 +201,7 @@ impl Files {
         spool: &Arc<Spool>,
         folder: &Path,
         follower: &Arc<Follower>,
-        warnings: &Arc<Warnings>,
+        warnings: &Arc<PruningWarnings>,
         holdings: &Arc<Holdings>,
         lines: Arc<LineRunner>,
     ) -> Self {
@@ -249,14 +249,14 @@ impl Files {
         mappings: &Arc<Mappings>,
     ) -> Result<ReviewedFile, FileFault> {
         let FileOptions { dry_run, keep, id, with_sums, party, decimal_mark, date_order, answers, mapping } = options;
-        let wishes = FileWishes { dry_run, with_sums, keep, id };
+        let wishes = ExecutionOptions { dry_run, with_sums, keep, id };
         let (calendar, owners) = (self.lines.day.calendar(), self.owners(caller, party.as_deref())?);
         if !dry_run {
             calendar.calibrate().await?;
         }
         calendar.refresh().await?;
         let (zone, today) = (calendar.zone(), calendar.today().into());
-        let names: Arc<dyn KnownNames> = Arc::new(BookNames(self.names.book()));
+        let names: Arc<dyn NameResolver> = Arc::new(AddressBookNames(self.names.book()));
         let mut reading = ReadingOptions {
             decimal_mark,
             date_order,
@@ -284,18 +284,18 @@ impl Files {
 
     /// Starts executing the lines of a reviewed file.
     pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
-        let ReviewedFile { review, file, owners, wishes: FileWishes { dry_run, with_sums, keep, id } } = reviewed;
+        let ReviewedFile { review, file, owners, wishes: ExecutionOptions { dry_run, with_sums, keep, id } } = reviewed;
         // Catch up first, because another desk or the counterparty may just have submitted its side of a trade.
         self.follower.until_current().await?;
         // a line may name any party of the caller
         let parties: Vec<_> =
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
         let of_unused = self.warnings.of_unused(parties).await;
-        let answer = FileAnswer::new(&self.disk, &review, &file, self.lines.day.time_zone())?;
+        let answer = ResponseFile::new(&self.disk, &review, &file, self.lines.day.time_zone())?;
         let (batch, sight) = (self.follower.reached(), caller.sight());
         let sender = FileSender { caller, owners, dry_run, keep, id, began: self.lines.day.calendar().estimate() };
         let (reports, needs_approval) = self.lines.begin(sender, LineSource { review: review.clone(), file }).await?;
-        let course = FileCourse { is_dry_run: dry_run, is_kept: keep || needs_approval, batch };
+        let course = ExecutionPlan { is_dry_run: dry_run, is_kept: keep || needs_approval, batch };
         let mut reading = review.reading().cloned().map(Box::new);
         let reports =
             reports.map(move |report| Ok(LineReport { reading: reading.take(), ..report?.warned(&of_unused) })).boxed();
@@ -304,7 +304,7 @@ impl Files {
     }
 
     /// Attaches the totals of all lines to the last report.
-    fn summed(&self, reports: LineReports, lines: u64, sight: Sight) -> LineReports {
+    fn summed(&self, reports: LineReports, lines: u64, sight: Visibility) -> LineReports {
         let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.lines.planner.assets()));
         let (holdings, mut sums, mut left) = (Arc::clone(&self.holdings), FileSums::default(), lines);
         let summed = reports.then(move |report| {
@@ -344,9 +344,9 @@ fn saved_as(options: &ReadingOptions, name: &str) -> Result<NamedMapping, Proble
 }
 
 #[derive(Debug)]
-struct BookNames(Arc<AddressBook>);
+struct AddressBookNames(Arc<AddressBook>);
 
-impl KnownNames for BookNames {
+impl NameResolver for AddressBookNames {
     fn party(&self, name: &str) -> Option<String> {
         // Refuse unknown hexadecimal ids, because an arbitrary hash could otherwise be mistaken for a party.
         let party =

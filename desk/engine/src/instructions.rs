@@ -43,13 +43,13 @@ mod scheduler;
 mod service;
 mod wiring;
 
-pub(crate) use changes::FileMark;
-pub use entry::KeptState;
+pub(crate) use changes::SourceFile;
+pub use entry::QueuedState;
 pub use file_instructions::{FileApproval, FileInstructions, PartyAmount};
-pub(crate) use publisher::UNSHARED;
-pub use service::Day;
-pub(crate) use wiring::{DayDependencies, InstructionFile};
+pub(crate) use publisher::LOCAL_ONLY_NOTICE;
+pub use service::InstructionService;
+pub(crate) use wiring::{InstructionDependencies, InstructionFile};
 
 pub(crate) use file_instructions::{LineRequest, StatedTerms};
-pub use search::{DaySums, KeptPage, KeptSearch, StateSum};
-pub use view::{FieldDifference, KeptPreview, KeptSettlement, KeptStep, KeptView, NearMatch};
+pub use search::{DaySums, QueuedPage, QueuedSearch, StateSum};
+pub use view::{FieldDifference, NearMatch, QueuedPreview, QueuedSettlement, QueuedStep, QueuedView};

@@ -36,39 +36,39 @@ mod results;
 mod backup;
 
 pub use backup::{DeskBackup, DeskLocations, back_up};
-pub use base::disk::key_directory::KeyFolder;
+pub use base::disk::key_directory::KeyDirectory;
 pub use base::disk::local::LocalDisk;
 pub use base::disk::memory::MemoryDisk;
 pub use base::disk::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub use base::error::{APPROVAL_RESOURCE, DeskFault, EngineError, disk_failed, outcome_unknown};
 pub use base::expiry::expiry_duration;
 pub use base::keys::{KeyService, PartyFiles};
-pub use base::recent_activity::{PULSE_SECONDS, Pulse, PulseSecond};
+pub use base::recent_activity::{ACTIVITY_WINDOW_SECONDS, ActivitySample, RecentActivity};
 pub use engine::{Engine, EngineOptions};
 pub use files::{
-    FileAnswer, FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ReviewedFile, SavedMapping,
-    Spool, SpooledFile,
+    FileFault, FileOptions, FileRun, FileSumView, Files, LineReport, Mappings, ResponseFile, ReviewedFile,
+    SavedMapping, Spool, SpooledFile,
 };
 pub use history::assets::{AssetDecimals, Assets};
 pub use history::follower::Follower;
-pub use history::holdings::{HeldAsset, HeldAssets, Holdings, KnownSums};
+pub use history::holdings::{CachedBalances, HeldAsset, HeldAssets, Holdings};
 pub use history::journal::{
-    GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferencePart, SettlementFilter,
-    SoughtAmount,
+    AmountFilter, GapCause, HistoryPoint, Journal, JournalGap, JournalPage, JournalSearch, ReferencePart,
+    SettlementFilter,
 };
 pub use history::lookup::{FoundSettlement, Lookup};
 pub use history::names::{NameWarning, Names, WarningSubject};
-pub use history::proofs::{ProofKeeper, SettlementProofs};
+pub use history::proofs::{ProofArchiver, SettlementProofs};
 pub use history::reader::{EventCursor, GapView, ReadEvents, ReadPage, ReadRequest, Reader};
 pub use history::statements::{
     AssetBalance, AssetBalances, MinorUnits, Movement, MovementGap, MovementKind, Posting, Statement, StatementRequest,
     Statements,
 };
 pub use history::view::{Presenter, SettlementView};
-pub use history::warnings::Warnings;
+pub use history::warnings::PruningWarnings;
 pub use instructions::{
-    Day, DaySums, FieldDifference, FileApproval, FileInstructions, KeptPage, KeptPreview, KeptSearch, KeptSettlement,
-    KeptState, KeptStep, KeptView, NearMatch, PartyAmount, StateSum,
+    DaySums, FieldDifference, FileApproval, FileInstructions, InstructionService, NearMatch, PartyAmount, QueuedPage,
+    QueuedPreview, QueuedSearch, QueuedSettlement, QueuedState, QueuedStep, QueuedView, StateSum,
 };
 pub use model::calendar::DeskTimeZone;
 pub use model::calendar::SettlementDate;
@@ -78,15 +78,15 @@ pub use model::instruction::{FurtherReferences, Instruction, InstructionAction};
 pub use model::position::ReaderPosition;
 pub use model::record::{SettlementRecord, SettlementStatus, time_text};
 pub use model::request::Amendment;
-pub use model::request::KeptAction;
-pub use model::request::KeptChange;
-pub use model::request::KeptName;
-pub use model::request::KeptRequest;
-pub use model::visibility::Sight;
+pub use model::request::QueuedAction;
+pub use model::request::QueuedChange;
+pub use model::request::QueuedName;
+pub use model::request::QueuedRequest;
+pub use model::visibility::Visibility;
 pub use model::written_terms::WrittenTerms;
 pub use results::{
     FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileOrigin, FilePart, FileState, FileSummary,
-    FileSummaryPage, KeptUnder, LineResult, LineResultPage, PastProblem, RecordedFile, ResultOwner, Results,
+    FileSummaryPage, LineResult, LineResultPage, PastProblem, QueuedKey, RecordedFile, ResultOwner, Results,
 };
 pub use settle::direct::DirectSender;
 pub use settle::dry_run::{DryRun, DryRunView, DryRuns, PendingCheck};
@@ -97,10 +97,10 @@ pub use settle::settler::{PendingInstruction, Settler};
 pub use settle::signing::{ExternalSigning, PolicySignature, PreparedInstruction};
 pub use settle::strategies::StrategyChoice;
 pub use trades::{
-    DateOrder, DecimalMark, FileQuestion, FileQuestions, LineStatus, QuestionReading, TableReading, workbook_limits,
+    DateOrder, DecimalMark, FileQuestion, FileQuestions, Interpretation, LineStatus, ReadingReport, workbook_limits,
 };
 
 /// The database of queued instructions in a data directory.
-pub const INSTRUCTIONS_FILE: &str = instructions::store::FILE;
+pub const INSTRUCTIONS_FILE: &str = instructions::store::FILE_NAME;
 /// The database of failures and of the results of files in a data directory.
-pub const RESULTS_FILE: &str = results::FILE;
+pub const RESULTS_FILE: &str = results::FILE_NAME;

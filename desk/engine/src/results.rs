@@ -33,18 +33,18 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, EngineError, disk_failed};
 use crate::base::sqlite::{Database, Schema, in_transaction};
 use crate::engine::Engine;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 use crate::model::written_terms::shortened;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
-pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, KeptUnder, LineResult, LineResultPage};
+pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, LineResult, LineResultPage, QueuedKey};
 pub use recording::{FileOrigin, FilePart, RecordedFile};
 
 /// The results database's file name in the data directory.
-pub(crate) const FILE: &str = "results.sqlite";
+pub(crate) const FILE_NAME: &str = "results.sqlite";
 const SCHEMA: Schema =
-    Schema { name: "results", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
-const AFTER_DAMAGE: &str =
+    Schema { name: "results", migrations: &[TABLES], explain: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
+const CORRUPTION_ADVICE: &str =
     "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
 /// The maximum time for which an entry is retained.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
@@ -78,7 +78,7 @@ pub struct ResultOwner {
     /// The sender's name, such as the name of a token.
     pub name: String,
     /// The parties whose data the sender may see.
-    pub sight: Sight,
+    pub sight: Visibility,
 }
 
 /// An error as originally reported.
@@ -123,7 +123,7 @@ impl Results {
         folder: &Path,
         is_journal_new: bool,
     ) -> Result<Arc<Self>, DeskFault> {
-        let path = folder.join(FILE);
+        let path = folder.join(FILE_NAME);
         let (database, last_id) = Database::open(disk, &path, &SCHEMA, |connection, _format| {
             if is_journal_new {
                 // The ledger may be a different one, whose batch numbers start again.
@@ -166,8 +166,8 @@ impl Results {
         &self,
         job: J,
     ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, J> {
-        let result = self.database.run(|it| in_transaction(it, job).map_err(|fault| disk_failed(FILE, fault)));
-        async move { result.await.map_err(|gone| disk_failed(FILE, gone))? }
+        let result = self.database.run(|it| in_transaction(it, job).map_err(|fault| disk_failed(FILE_NAME, fault)));
+        async move { result.await.map_err(|gone| disk_failed(FILE_NAME, gone))? }
     }
 }
 
@@ -185,7 +185,7 @@ fn oldest_id(now: LogTime) -> u64 {
 }
 
 /// Encodes a sender's visibility for the `audience` column.
-fn audience_of(sight: &Sight) -> Option<String> {
+fn audience_of(sight: &Visibility) -> Option<String> {
     sight.confinement().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
 }
 

@@ -1,25 +1,25 @@
 //! Depth-first branch and bound on a window of trades. Each branch fixes a trade that is fractional in the linear
 //! relaxation, then propagates the consequences.
 
-use crate::effort::Effort;
+use crate::effort::WorkMeter;
 use crate::model::{Model, Selection};
-use crate::simplex::{Relaxed, Simplex, TOLERANCE};
+use crate::simplex::{RelaxationResult, Simplex, TOLERANCE};
 use crate::window::Window;
 
 /// A trade's settled fraction is treated as integral if it is this close to 0 or 1.
-const WHOLE_WITHIN: f64 = 1e-7;
+const INTEGRALITY_TOLERANCE: f64 = 1e-7;
 /// The minimum divisor in a pseudocost update. A smaller change in a trade's fraction predicts the cost of a full
 /// change poorly.
-const SHARE_MIN: f64 = 0.05;
+const FRACTION_CHANGE_MIN: f64 = 0.05;
 /// The work, in budget steps, charged for examining one coefficient of a row.
-const CHANGE_STEPS: usize = 6;
+const STEPS_PER_COEFFICIENT: usize = 6;
 
 /// Whether a branch-and-bound search explored its whole tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Searched {
+pub(crate) enum SearchOutcome {
     /// The whole tree was explored, so the window has no better selection.
-    Wholly,
-    Partly,
+    Complete,
+    Incomplete,
 }
 
 /// Searches for a selection of greater weight that differs from `best` only within the window, and stores it in `best`.
@@ -28,10 +28,10 @@ pub(crate) fn search(
     window: &Window,
     best: &mut Selection,
     nodes_max: usize,
-    effort: &mut Effort<'_>,
-) -> Searched {
+    effort: &mut WorkMeter<'_>,
+) -> SearchOutcome {
     let most = window.rows.iter().map(|row| row.balance + row.changes.iter().map(|it| it.1.max(0.0)).sum::<f64>());
-    let mut tree = Tree {
+    let mut tree = SearchTree {
         model,
         window,
         simplex: Simplex::new(window),
@@ -52,7 +52,7 @@ pub(crate) fn search(
                 branch
             }
             None => {
-                let Some((length, branch)) = open.pop() else { return Searched::Wholly };
+                let Some((length, branch)) = open.pop() else { return SearchOutcome::Complete };
                 tree.undo(length);
                 branch
             }
@@ -63,7 +63,7 @@ pub(crate) fn search(
             break;
         }
     }
-    Searched::Partly
+    SearchOutcome::Incomplete
 }
 
 /// Returns the weight that a selection must reach within the window to beat `best`, given that weights are integers.
@@ -81,7 +81,7 @@ struct Branch {
     before: Option<(f64, f64)>,
 }
 
-struct Tree<'a> {
+struct SearchTree<'a> {
     model: &'a Model,
     window: &'a Window,
     simplex: Simplex<'a>,
@@ -99,21 +99,22 @@ struct Tree<'a> {
     best: &'a mut Selection,
 }
 
-impl Tree<'_> {
+impl SearchTree<'_> {
     /// The branch to take next. `None` if there is no better set below this node.
-    fn visit(&mut self, taken: Option<Branch>, effort: &mut Effort<'_>) -> Option<Branch> {
-        let relaxed =
-            self.propagate(effort).map_or(Relaxed::Worse, |()| self.simplex.solve(&self.fixed, self.wanted, effort));
+    fn visit(&mut self, taken: Option<Branch>, effort: &mut WorkMeter<'_>) -> Option<Branch> {
+        let relaxed = self
+            .propagate(effort)
+            .map_or(RelaxationResult::BelowTarget, |()| self.simplex.solve(&self.fixed, self.wanted, effort));
         if let Some(Branch { column, is_in, before: Some((before, share)) }) = taken {
-            let after = if let Relaxed::Bound(bound) = relaxed { bound } else { self.wanted };
+            let after = if let RelaxationResult::Bound(bound) = relaxed { bound } else { self.wanted };
             let (sum, count) = &mut self.losses[column][usize::from(is_in)];
-            *sum += (before - after).max(0.0) / (f64::from(is_in) - share).abs().max(SHARE_MIN);
+            *sum += (before - after).max(0.0) / (f64::from(is_in) - share).abs().max(FRACTION_CHANGE_MIN);
             *count += 1.0;
         }
         match relaxed {
-            Relaxed::Worse => None,
-            Relaxed::Undecided => self.any_branch().or_else(|| self.confirm(effort)),
-            Relaxed::Bound(bound) => {
+            RelaxationResult::BelowTarget => None,
+            RelaxationResult::NotConverged => self.any_branch().or_else(|| self.confirm(effort)),
+            RelaxationResult::Bound(bound) => {
                 let is_decided = |(column, gain): &(usize, f64)| {
                     self.fixed[*column].is_none() && bound - gain.abs() + TOLERANCE < self.wanted
                 };
@@ -126,14 +127,14 @@ impl Tree<'_> {
 
     /// Fixes the trades that must be included or excluded to avoid overdrawing a row. Returns `None` if an overdraft is
     /// unavoidable.
-    fn propagate(&mut self, effort: &mut Effort<'_>) -> Option<()> {
+    fn propagate(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
         while let Some(row) = self.tightened.pop() {
             let most = self.most[row] + TOLERANCE;
             if most < 0.0 {
                 return None;
             }
             for (column, change) in self.window.rows[row].changes.iter().take_while(|it| it.1.abs() > most) {
-                effort.spend(CHANGE_STEPS);
+                effort.spend(STEPS_PER_COEFFICIENT);
                 if self.fixed[*column].is_none() {
                     self.fix(*column, *change > 0.0);
                 }
@@ -163,10 +164,10 @@ impl Tree<'_> {
 
     /// Branches on the fractional trade that is expected to lower the bound most. A random factor diversifies repeated
     /// searches of the same window.
-    fn fractional_branch(&self, bound: f64, effort: &mut Effort<'_>) -> Option<Branch> {
+    fn fractional_branch(&self, bound: f64, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let (mut branch, mut highest) = (None, -1.0);
         for (column, share) in self.simplex.shares().iter().enumerate() {
-            if share.min(1.0 - share) > WHOLE_WITHIN && self.fixed[column].is_none() {
+            if share.min(1.0 - share) > INTEGRALITY_TOLERANCE && self.fixed[column].is_none() {
                 let [out, taken] = self.losses[column].map(|(sum, count)| sum / count);
                 let [out, taken] = [out * share, taken * (1.0 - share)];
                 let score = out * taken * (1.0 + effort.fraction());
@@ -185,12 +186,12 @@ impl Tree<'_> {
 
     /// Verifies the rounded relaxation in exact integers. If an account is overdrawn by less than floating point can
     /// detect, branches on one of that account's trades.
-    fn confirm(&mut self, effort: &mut Effort<'_>) -> Option<Branch> {
+    fn confirm(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let mut found = self.best.clone();
         for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.shares()).zip(&self.fixed) {
             found.set(self.model, *trade, fixed.unwrap_or(*share > 0.5));
         }
-        effort.spend((self.model.trades.len() + self.model.balances.len() + self.fixed.len()) * CHANGE_STEPS);
+        effort.spend((self.model.trades.len() + self.model.balances.len() + self.fixed.len()) * STEPS_PER_COEFFICIENT);
         if let Some(row) = self.window.rows.iter().find(|row| found.balance(row.account).is_negative()) {
             let (column, change) = row.changes.iter().find(|(column, _)| self.fixed[*column].is_none())?;
             return Some(Branch { column: *column, is_in: *change > 0.0, before: None });

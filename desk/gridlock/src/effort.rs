@@ -1,9 +1,9 @@
 //! Counts work, and draws the search's random numbers from a fixed sequence.
 
 /// The number of work steps between calls to the caller's interruption check.
-const ASKED_EVERY: u64 = 1_000_000;
+const INTERRUPT_CHECK_STEPS: u64 = 1_000_000;
 
-pub(crate) struct Effort<'a> {
+pub(crate) struct WorkMeter<'a> {
     spent: u64,
     allowed: u64,
     asked_at: u64,
@@ -11,14 +11,14 @@ pub(crate) struct Effort<'a> {
     random_state: u64,
 }
 
-impl<'a> Effort<'a> {
+impl<'a> WorkMeter<'a> {
     pub(crate) const fn new(allowed: u64, is_interrupted: &'a dyn Fn() -> bool) -> Self {
         Self { spent: 0, allowed, asked_at: 0, is_interrupted, random_state: 0 }
     }
 
     pub(crate) fn spend(&mut self, steps: usize) {
         self.spent = self.spent.saturating_add(u64::try_from(steps).unwrap_or(u64::MAX));
-        if self.spent - self.asked_at >= ASKED_EVERY {
+        if self.spent - self.asked_at >= INTERRUPT_CHECK_STEPS {
             self.asked_at = self.spent;
             if (self.is_interrupted)() {
                 self.allowed = 0;

@@ -22,14 +22,14 @@ mod window;
 mod branch;
 mod search;
 
-use effort::Effort;
+use effort::WorkMeter;
 use model::Model;
 
 /// The default search budget per trade, in steps. See "Netting efficiency" in docs/reference/performance.md for
 /// measurements.
 const WORK_PER_TRADE: u64 = 10_000_000;
 /// The number of trades beyond which the default search budget stops growing.
-const WORK_TRADES_MAX: u64 = 250;
+const BUDGETED_TRADES_MAX: u64 = 250;
 
 /// An amount that moves between two accounts. An account is what one party holds of one asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl Budget {
     /// Returns the default budget for a gridlock with the given number of trades.
     #[must_use]
     pub fn for_trades(trades: usize, trades_max: usize) -> Self {
-        let trades = u64::try_from(trades).unwrap_or(u64::MAX).min(WORK_TRADES_MAX);
+        let trades = u64::try_from(trades).unwrap_or(u64::MAX).min(BUDGETED_TRADES_MAX);
         Self { work: trades * WORK_PER_TRADE, trades_max }
     }
 }
@@ -100,7 +100,8 @@ impl Gridlock {
         let model = Model::of(self, budget.trades_max);
         let gross = greedy::gross(&model);
         let gross_weight = gross.weight();
-        let best = search::improve(&model, greedy::best(&model, gross), &mut Effort::new(budget.work, is_interrupted));
+        let best =
+            search::improve(&model, greedy::best(&model, gross), &mut WorkMeter::new(budget.work, is_interrupted));
         let trades = model.places(&best);
         assert!(
             self.is_covered(&trades) && trades.len() <= budget.trades_max,

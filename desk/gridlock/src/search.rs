@@ -1,24 +1,24 @@
 //! Large neighbourhood search, which alternates branch and bound on all trades with branch and bound on subsets
 //! (windows).
 
-use crate::branch::{self, Searched};
-use crate::effort::Effort;
+use crate::branch::{self, SearchOutcome};
+use crate::effort::WorkMeter;
 use crate::greedy;
 use crate::model::{Model, Selection};
-use crate::simplex::{Relaxed, Simplex};
+use crate::simplex::{RelaxationResult, Simplex};
 use crate::window::Window;
 
 /// The largest tableau, in entries: 4 MB.
-const ENTRIES_MAX: usize = 500_000;
+const TABLEAU_ENTRIES_MAX: usize = 500_000;
 /// The node limit for the first search over all trades. The limit doubles for each later search.
-const FIRST_NODES: usize = 1_000;
+const INITIAL_NODES_MAX: usize = 1_000;
 /// The work spent on windows, as a multiple of the work of the preceding search over all trades.
-const WINDOWS_SHARE: u64 = 3;
+const WINDOW_WORK_RATIO: u64 = 3;
 /// The node limit for the search of one window.
-const WINDOW_NODES: usize = 300;
+const WINDOW_NODES_MAX: usize = 300;
 /// The minimum window size. A window grows while its searches complete within the node limit, and shrinks otherwise.
 const WINDOW_TRADES_MIN: usize = 16;
-const WINDOW_TRADES_FIRST: usize = 40;
+const INITIAL_WINDOW_TRADES: usize = 40;
 const WINDOW_TRADES_MAX: usize = 400;
 /// Added to each trade's loss, as a fraction of the greatest weight, so that trades with zero loss are also ranked
 /// randomly.
@@ -33,42 +33,45 @@ enum Neighbourhood {
     Connected,
     Random,
     /// Trades on which the full linear relaxation disagrees, or nearly disagrees, with the best selection.
-    Disputed,
+    RelaxationGuided,
 }
 
 /// Searches within the budget, and returns a selection whose weight is at least that of `best`.
-pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut Effort<'_>) -> Selection {
+pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter<'_>) -> Selection {
     let count = model.trades.len();
     if (0..count).all(|trade| best.has(trade)) {
         return best;
     }
     let all = Window::of(model, &best, (0..count).collect(), effort);
-    let all = Some(all).filter(|all| all.rows.len() * count <= ENTRIES_MAX);
+    let all = Some(all).filter(|all| all.rows.len() * count <= TABLEAU_ENTRIES_MAX);
     let gains = all.as_ref().map_or_else(|| vec![0.0; count], |all| relaxed_gains(all, effort));
-    let mut kinds = [Neighbourhood::Connected, Neighbourhood::Random, Neighbourhood::Disputed]
-        .map(|kind| (kind, WINDOW_TRADES_FIRST));
-    let mut nodes = FIRST_NODES;
+    let mut kinds = [Neighbourhood::Connected, Neighbourhood::Random, Neighbourhood::RelaxationGuided]
+        .map(|kind| (kind, INITIAL_WINDOW_TRADES));
+    let mut nodes = INITIAL_NODES_MAX;
     while !effort.is_exhausted() {
         let began = effort.spent();
-        if all.as_ref().is_some_and(|all| branch::search(model, all, &mut best, nodes, effort) == Searched::Wholly) {
+        if all
+            .as_ref()
+            .is_some_and(|all| branch::search(model, all, &mut best, nodes, effort) == SearchOutcome::Complete)
+        {
             break;
         }
         nodes = nodes.saturating_mul(2);
-        let until = effort.spent() + (effort.spent() - began) * WINDOWS_SHARE;
+        let until = effort.spent() + (effort.spent() - began) * WINDOW_WORK_RATIO;
         while effort.spent() <= until && !effort.is_exhausted() {
             let (kind, size) = &mut kinds[effort.below(3)];
             let trades = match kind {
                 Neighbourhood::Connected => connected(model, &best, *size, effort),
                 Neighbourhood::Random => first_by(count, *size, effort, |_, chance| chance),
-                Neighbourhood::Disputed => first_by(count, *size, effort, |trade, chance| {
+                Neighbourhood::RelaxationGuided => first_by(count, *size, effort, |trade, chance| {
                     let loss = if best.has(trade) { gains[trade] } else { -gains[trade] };
                     (loss.max(0.0) + LOSS_MIN) * chance
                 }),
             };
             let window = Window::of(model, &best, trades, effort);
-            *size = match branch::search(model, &window, &mut best, WINDOW_NODES, effort) {
-                Searched::Wholly => (*size + 1).min(WINDOW_TRADES_MAX),
-                Searched::Partly => (*size - 1).max(WINDOW_TRADES_MIN),
+            *size = match branch::search(model, &window, &mut best, WINDOW_NODES_MAX, effort) {
+                SearchOutcome::Complete => (*size + 1).min(WINDOW_TRADES_MAX),
+                SearchOutcome::Incomplete => (*size - 1).max(WINDOW_TRADES_MIN),
             };
         }
     }
@@ -77,16 +80,16 @@ pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut Effort<'_
 }
 
 /// Returns each trade's reduced gain in the window's linear relaxation, which is 0 for a fractional trade.
-fn relaxed_gains(window: &Window, effort: &mut Effort<'_>) -> Vec<f64> {
+fn relaxed_gains(window: &Window, effort: &mut WorkMeter<'_>) -> Vec<f64> {
     let (mut simplex, mut gains) = (Simplex::new(window), vec![0.0; window.trades.len()]);
-    if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), Relaxed::Bound(_)) {
+    if matches!(simplex.solve(&vec![None; gains.len()], f64::NEG_INFINITY, effort), RelaxationResult::Bound(_)) {
         simplex.reduced_gains().for_each(|(column, gain)| gains[column] = gain);
     }
     gains
 }
 
 /// Returns the `size` trades of lowest rank. `rank` receives a trade's index and a random number from 0 to 1.
-fn first_by(count: usize, size: usize, effort: &mut Effort<'_>, rank: impl Fn(usize, f64) -> f64) -> Vec<usize> {
+fn first_by(count: usize, size: usize, effort: &mut WorkMeter<'_>, rank: impl Fn(usize, f64) -> f64) -> Vec<usize> {
     effort.spend(count * RANK_STEPS);
     let mut ranked: Vec<(f64, usize)> = (0..count).map(|trade| (rank(trade, effort.fraction()), trade)).collect();
     if size < count {
@@ -99,7 +102,7 @@ fn first_by(count: usize, size: usize, effort: &mut Effort<'_>, rank: impl Fn(us
 }
 
 /// Builds a window by repeatedly adding trades that share an account with a trade already in the window.
-fn connected(model: &Model, best: &Selection, size: usize, effort: &mut Effort<'_>) -> Vec<usize> {
+fn connected(model: &Model, best: &Selection, size: usize, effort: &mut WorkMeter<'_>) -> Vec<usize> {
     let count = model.trades.len();
     let start = effort.below(count);
     let first = (start..count).chain(0..start).find(|trade| !best.has(*trade)).unwrap_or(start);

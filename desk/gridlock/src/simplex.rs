@@ -3,7 +3,7 @@
 //! The variables are the window's columns, from 0 to 1, and then the balances of its rows, from 0 up. Each column has two bounds,
 //! so every basis stays dual feasible whichever of them are fixed, and a search never has to restore one.
 
-use crate::effort::Effort;
+use crate::effort::WorkMeter;
 use crate::window::Window;
 
 /// The numerical tolerance within which a bound counts as satisfied.
@@ -16,13 +16,13 @@ const PIVOTS_MAX: usize = 2_000;
 const SCAN_STEPS: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Relaxed {
+pub(crate) enum RelaxationResult {
     /// An upper bound on the weight of any selection.
     Bound(f64),
     /// No selection can reach the target weight.
-    Worse,
+    BelowTarget,
     /// The simplex method reached its pivot or work limit before converging.
-    Undecided,
+    NotConverged,
 }
 
 #[derive(Debug)]
@@ -75,7 +75,12 @@ impl<'a> Simplex<'a> {
     }
 
     /// Solves the relaxation with the given columns fixed. Stops as soon as the bound falls below `target_weight`.
-    pub(crate) fn solve(&mut self, fixed: &[Option<bool>], wanted: f64, effort: &mut Effort<'_>) -> Relaxed {
+    pub(crate) fn solve(
+        &mut self,
+        fixed: &[Option<bool>],
+        wanted: f64,
+        effort: &mut WorkMeter<'_>,
+    ) -> RelaxationResult {
         if self.pivots >= PIVOTS_MAX {
             *self = Self::new(self.window);
         }
@@ -92,16 +97,16 @@ impl<'a> Simplex<'a> {
             effort.spend(self.values.len() * SCAN_STEPS);
             let bound = self.shares().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
             if bound < wanted {
-                return Relaxed::Worse;
+                return RelaxationResult::BelowTarget;
             }
-            let Some((row, target)) = self.leaving() else { return Relaxed::Bound(bound) };
-            let Some(place) = self.entering(row, target, effort) else { return Relaxed::Worse };
+            let Some((row, target)) = self.leaving() else { return RelaxationResult::Bound(bound) };
+            let Some(place) = self.entering(row, target, effort) else { return RelaxationResult::BelowTarget };
             self.pivot(row, place, target, effort);
             if effort.is_exhausted() {
                 break;
             }
         }
-        Relaxed::Undecided
+        RelaxationResult::NotConverged
     }
 
     /// The row whose variable is furthest beyond a bound, and that bound.
@@ -119,7 +124,7 @@ impl<'a> Simplex<'a> {
 
     /// Chooses the nonbasic variable that brings the row to its bound at the least loss, and returns its index. Cheaper
     /// variables that are insufficient flip to their other bounds (the bound-flipping ratio test).
-    fn entering(&mut self, row: usize, target: f64, effort: &mut Effort<'_>) -> Option<usize> {
+    fn entering(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
         let (width, missing) = (self.nonbasic.len(), target - self.values[self.basic[row]]);
         let mut helpful = std::mem::take(&mut self.entering);
         helpful.clear();
@@ -149,7 +154,7 @@ impl<'a> Simplex<'a> {
     }
 
     /// Sets a variable that is not basic.
-    fn move_to(&mut self, place: usize, value: f64, effort: &mut Effort<'_>) {
+    fn move_to(&mut self, place: usize, value: f64, effort: &mut WorkMeter<'_>) {
         let step = value - std::mem::replace(&mut self.values[self.nonbasic[place]], value);
         if step != 0.0 {
             for (entries, variable) in self.tableau.chunks_exact(self.nonbasic.len()).zip(&self.basic) {
@@ -159,7 +164,7 @@ impl<'a> Simplex<'a> {
         }
     }
 
-    fn pivot(&mut self, row: usize, place: usize, target: f64, effort: &mut Effort<'_>) {
+    fn pivot(&mut self, row: usize, place: usize, target: f64, effort: &mut WorkMeter<'_>) {
         let (width, leaving, entering) = (self.nonbasic.len(), self.basic[row], self.nonbasic[place]);
         let pivot = self.tableau[row * width + place];
         self.move_to(place, self.values[entering] + (target - self.values[leaving]) / pivot, effort);

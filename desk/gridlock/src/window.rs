@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use crate::amount::Amount;
-use crate::effort::Effort;
+use crate::effort::WorkMeter;
 use crate::model::{Model, Selection};
 
 /// The work, in budget steps, charged for preparing one balance change.
-const CHANGE_STEPS: usize = 400;
+const STEPS_PER_COEFFICIENT: usize = 400;
 
 /// The constraint for an account that the window's trades could overdraw, scaled so that the largest coefficient is 1
 /// or −1.
@@ -35,7 +35,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(crate) fn of(model: &Model, selection: &Selection, trades: Vec<usize>, effort: &mut Effort<'_>) -> Self {
+    pub(crate) fn of(model: &Model, selection: &Selection, trades: Vec<usize>, effort: &mut WorkMeter<'_>) -> Self {
         let mut accounts = BTreeMap::<usize, (Amount, Vec<(usize, Amount)>)>::new();
         for (column, trade) in trades.iter().enumerate() {
             for (account, change) in &model.trades[*trade].changes {
@@ -45,7 +45,7 @@ impl Window {
                 }
                 changes.push((column, *change));
             }
-            effort.spend(model.trades[*trade].changes.len() * CHANGE_STEPS);
+            effort.spend(model.trades[*trade].changes.len() * STEPS_PER_COEFFICIENT);
         }
         let (mut rows, mut columns) = (Vec::new(), vec![Vec::new(); trades.len()]);
         for (account, (balance, changes)) in accounts {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::guard::{JsonBody, MayAdminister, MaySee};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
@@ -88,7 +88,7 @@ async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
 
 /// List the assets in the address book
 #[utoipa::path(get, path = "/v1/assets", tag = "names", responses((status = 200, description = "The assets, sorted by symbol", body = Vec<AssetView>)))]
-pub(super) async fn list_assets(State(desk): DeskState, _: MaySee) -> Answered<Vec<AssetView>> {
+pub(super) async fn list_assets(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<AssetView>> {
     let (desk, assets) = (&desk, desk.engine.names().book().assets().collect::<Vec<_>>());
     let views = stream::iter(assets).map(|asset| async move { view(desk, &asset).await });
     Ok(Json(views.buffered(LOOKUPS_MAX).try_collect().await?))
@@ -101,7 +101,7 @@ pub(super) async fn get_asset(
     State(desk): DeskState,
     _: MaySee,
     PathParameter(asset): PathParameter,
-) -> Answered<AssetView> {
+) -> JsonResult<AssetView> {
     Ok(Json(view(&desk, &desk.engine.names().asset("asset", &asset)?).await?))
 }
 
@@ -116,7 +116,7 @@ pub(super) async fn add_asset(
     State(desk): DeskState,
     MayAdminister(by): MayAdminister,
     JsonBody(new): JsonBody<NewAsset>,
-) -> Answered<AssetView> {
+) -> JsonResult<AssetView> {
     Ok(Json(view(&desk, &register_asset(&desk, &by, new).await?).await?))
 }
 

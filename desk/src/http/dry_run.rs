@@ -4,13 +4,13 @@ use axum::http::Uri;
 use proto::Problem;
 use rest::folded;
 
-const PARAMETER: &str = "dry_run";
+const DRY_RUN_PARAMETER: &str = "dry_run";
 
 /// Whether the query asks for a dry run.
 pub(super) fn asks_for_dry_run(uri: &Uri) -> Result<bool, Problem> {
     let pairs: Vec<(String, String)> = serde_urlencoded::from_str(uri.query().unwrap_or_default())
         .map_err(|fault| Problem::bad_request("query", fault.to_string()))?;
-    is_dry_run(pairs.iter().find(|(name, _)| name == PARAMETER).map(|(_, value)| value.as_str()))
+    is_dry_run(pairs.iter().find(|(name, _)| name == DRY_RUN_PARAMETER).map(|(_, value)| value.as_str()))
 }
 
 /// Parses the value of the `dry_run` parameter.
@@ -19,7 +19,7 @@ pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
         // A caller that passes `dry_run` without a value does not intend to settle.
         Some("" | "true" | "1" | "yes" | "on") => Ok(true),
         Some("false" | "0") | None => Ok(false),
-        Some(_) => Err(Problem::bad_request(PARAMETER, "must be `true` or `false`")),
+        Some(_) => Err(Problem::bad_request(DRY_RUN_PARAMETER, "must be `true` or `false`")),
     }
 }
 
@@ -27,8 +27,9 @@ pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
 pub(super) fn misplaced_dry_run(json: &[u8]) -> Option<Problem> {
     json.windows(3).find(|letters| letters.eq_ignore_ascii_case(b"dry"))?;
     let fields: std::collections::BTreeMap<String, serde::de::IgnoredAny> = rest::json_body(json).ok()?;
-    let field =
-        fields.into_keys().find(|name| name.len() <= 2 * PARAMETER.len() && folded(name) == folded(PARAMETER))?;
+    let field = fields
+        .into_keys()
+        .find(|name| name.len() <= 2 * DRY_RUN_PARAMETER.len() && folded(name) == folded(DRY_RUN_PARAMETER))?;
     Some(Problem::bad_request(
         field,
         "unknown field: use the query parameter, as in POST /v1/settlements?dry_run=true",

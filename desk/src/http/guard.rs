@@ -28,14 +28,14 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A browser's session, present only on web UI routes.
 #[derive(Debug, Clone)]
-pub(crate) struct SignedIn {
+pub(crate) struct BrowserSession {
     pub(crate) token: Arc<AccessToken>,
     pub(crate) pass: String,
 }
 
 pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) -> Response {
     let token = match request.extensions().get() {
-        Some(SignedIn { token, .. }) => Ok(Arc::clone(token)),
+        Some(BrowserSession { token, .. }) => Ok(Arc::clone(token)),
         None => authenticated(&desk, request.headers()),
     };
     let requester = requester(&desk, &request, token.as_deref().ok());

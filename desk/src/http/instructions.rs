@@ -33,7 +33,7 @@ const JSON_LINES: &str = "application/x-ndjson";
 /// strategies.
 const IN_FLIGHT_MAX: usize = 4_096;
 /// The maximum number of instructions in an array. Their results are buffered until all have finished.
-const ARRAY_MAX: usize = 100_000;
+const ARRAY_ITEMS_MAX: usize = 100_000;
 /// Longest line, in bytes.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of the results buffered for a client, in bytes. Many HTTP clients read nothing until they have sent
@@ -65,7 +65,7 @@ pub(super) enum InstructionsBody {
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 #[schema(as = Results)]
-pub(super) enum InstructionsAnswer {
+pub(super) enum InstructionsResponse {
     One(Box<SettlementView>),
     DryRun(Box<DryRunView>),
     #[expect(dead_code, reason = "it describes the response, whose results are written one by one")]
@@ -98,7 +98,7 @@ pub(super) struct InstructionResult {
 /// application/x-ndjson`. They run concurrently, except that instructions for the same reference or proposal run in
 /// order. The response has one result per instruction, in the order and format of the request.
 #[utoipa::path(post, path = "/v1/settlements", tag = "settlements", params(SettleQuery), request_body = InstructionsBody,
-    responses((status = 200, description = "The final outcome", body = InstructionsAnswer)))]
+    responses((status = 200, description = "The final outcome", body = InstructionsResponse)))]
 pub(super) async fn settle(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
@@ -106,8 +106,8 @@ pub(super) async fn settle(
     request: Request,
 ) -> Result<Response, HttpFailure> {
     let mut handling = match is_dry_run(query.dry_run.as_deref())? {
-        true => Handling::Check(desk.engine.dry_runs().begin(by)),
-        false => Handling::Settle(desk, by),
+        true => ExecutionMode::Check(desk.engine.dry_runs().begin(by)),
+        false => ExecutionMode::Settle(desk, by),
     };
     let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     let lines = [JSON_LINES, "application/ndjson", "application/jsonl", "application/x-jsonlines"];
@@ -121,30 +121,30 @@ pub(super) async fn settle(
     let instruction =
         json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or_else(|| suggest_json_lines(problem)))?;
     let answer = match handling.begin(0, instruction).await.map_err(http_failure)? {
-        BegunInstruction::Settling(it) => it.answer().await.map(|view| InstructionsAnswer::One(Box::new(view))),
-        BegunInstruction::Checking(it) => it.answer().await.map(|view| InstructionsAnswer::DryRun(Box::new(view))),
+        StartedInstruction::Settling(it) => it.answer().await.map(|view| InstructionsResponse::One(Box::new(view))),
+        StartedInstruction::Checking(it) => it.answer().await.map(|view| InstructionsResponse::DryRun(Box::new(view))),
     };
     Ok(Json(answer.map_err(http_failure)?).into_response())
 }
 
 /// Whether a request settles its instructions or only checks them in a dry run.
-enum Handling {
+enum ExecutionMode {
     Settle(Arc<Desk>, Arc<Principal>),
     Check(DryRun),
 }
 
-enum BegunInstruction {
+enum StartedInstruction {
     Settling(PendingInstruction),
     Checking(PendingCheck),
 }
 
-impl Handling {
-    async fn begin(&mut self, index: usize, instruction: Instruction) -> Result<BegunInstruction, EngineError> {
+impl ExecutionMode {
+    async fn begin(&mut self, index: usize, instruction: Instruction) -> Result<StartedInstruction, EngineError> {
         Ok(match self {
             Self::Settle(desk, by) => {
-                BegunInstruction::Settling(desk.engine.settler().begin(by.clone(), index, instruction).await?)
+                StartedInstruction::Settling(desk.engine.settler().begin(by.clone(), index, instruction).await?)
             }
-            Self::Check(dry_run) => BegunInstruction::Checking(dry_run.check(index, instruction).await),
+            Self::Check(dry_run) => StartedInstruction::Checking(dry_run.check(index, instruction).await),
         })
     }
 }
@@ -163,9 +163,10 @@ fn suggest_json_lines(problem: Problem) -> Problem {
     )
 }
 
-async fn settle_array(handling: Handling, body: &Bytes) -> Result<Response, HttpFailure> {
-    let Some(items) = json_items(body, ARRAY_MAX)? else {
-        let message = format!("an array may contain at most {ARRAY_MAX} instructions: send JSON lines ({JSON_LINES})");
+async fn settle_array(handling: ExecutionMode, body: &Bytes) -> Result<Response, HttpFailure> {
+    let Some(items) = json_items(body, ARRAY_ITEMS_MAX)? else {
+        let message =
+            format!("an array may contain at most {ARRAY_ITEMS_MAX} instructions: send JSON lines ({JSON_LINES})");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     };
     // Refuse the whole array, because the dry run may be intended for the other items too.
@@ -188,7 +189,7 @@ async fn settle_array(handling: Handling, body: &Bytes) -> Result<Response, Http
     Ok((is_transient.then_some(axum::Extension(Transient)), media, text).into_response())
 }
 
-async fn settle_lines(handling: Handling, body: Body) -> Response {
+async fn settle_lines(handling: ExecutionMode, body: Body) -> Response {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     let mut lines =
         FramedRead::new(reader, AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), LINE_BYTES_MAX));
@@ -249,10 +250,10 @@ fn as_lines(results: &[InstructionResult]) -> Bytes {
 
 /// Starts instructions concurrently and yields their results in request order.
 fn results(
-    mut handling: Handling,
+    mut handling: ExecutionMode,
     instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
 ) -> impl Stream<Item = InstructionResult> {
-    let dry_run = matches!(handling, Handling::Check(_)).then_some(true);
+    let dry_run = matches!(handling, ExecutionMode::Check(_)).then_some(true);
     let (begun, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
     drop(seams::tasks::spawn(async move {
         let mut instructions = std::pin::pin!(instructions);
@@ -266,8 +267,8 @@ fn results(
     ReceiverStream::new(in_flight).then(move |(index, reference, pending)| async move {
         let mut result = InstructionResult { index, reference, dry_run, would: None, settlement: None, problem: None };
         let answered = match pending {
-            Ok(BegunInstruction::Settling(it)) => it.answer().await.map(|view| result.settlement = Some(view)),
-            Ok(BegunInstruction::Checking(it)) => it.answer().await.map(|view| result.would = Some(view)),
+            Ok(StartedInstruction::Settling(it)) => it.answer().await.map(|view| result.settlement = Some(view)),
+            Ok(StartedInstruction::Checking(it)) => it.answer().await.map(|view| result.would = Some(view)),
             Err(error) => Err(error),
         };
         InstructionResult { problem: answered.err().map(|error| http_failure(error).0), ..result }

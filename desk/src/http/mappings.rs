@@ -10,7 +10,7 @@ use proto::Problem;
 use rest::{HttpFailure, PathParameter};
 
 use super::guard::{JsonBody, MayAdminister, MaySee};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
@@ -18,7 +18,7 @@ use crate::problems::http_failure;
 /// List the mappings
 #[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
     responses((status = 200, description = "The mappings, sorted by name", body = Vec<SavedMapping>)))]
-pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> Answered<Vec<SavedMapping>> {
+pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<SavedMapping>> {
     Ok(Json(desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
 }
 
@@ -29,7 +29,7 @@ pub(super) async fn get_mapping(
     State(desk): DeskState,
     _: MaySee,
     PathParameter(name): PathParameter,
-) -> Answered<SavedMapping> {
+) -> JsonResult<SavedMapping> {
     let all = desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?;
     let found = all.into_iter().find(|mapping| mapping.name.eq_ignore_ascii_case(&name));
     Ok(Json(found.ok_or_else(|| Problem::not_found("mapping", name))?))
@@ -44,7 +44,7 @@ pub(super) async fn save_mapping(
     State(desk): DeskState,
     by: MayAdminister,
     JsonBody(mapping): JsonBody<SavedMapping>,
-) -> Answered<SavedMapping> {
+) -> JsonResult<SavedMapping> {
     Ok(Json(save(&desk, &by.0, mapping).await?))
 }
 

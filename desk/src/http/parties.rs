@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::guard::{JsonBody, MayAdminister, MaySee};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::period::period_end;
 use crate::principal::Principal;
@@ -88,7 +88,7 @@ pub(super) async fn add_party(
     State(desk): DeskState,
     MayAdminister(by): MayAdminister,
     JsonBody(new): JsonBody<NewParty>,
-) -> Answered<PartyView> {
+) -> JsonResult<PartyView> {
     let written = new.name.clone();
     let (party, book) = (register_party(&desk, &by, new).await?, desk.engine.names().book());
     Ok(Json(PartyView::new(&desk, book.entry(&written).map_or(&written, |(name, _)| name), party)))
@@ -141,7 +141,7 @@ pub(super) async fn get_balances(
     MaySee(by): MaySee,
     PathParameter(party): PathParameter,
     QueryParameters(asked): QueryParameters<BalancesQuery>,
-) -> Answered<Vec<BalanceView>> {
+) -> JsonResult<Vec<BalanceView>> {
     let party = desk.engine.names().party("party", &party)?;
     by.token.may_see(&party)?;
     desk.engine.names().expect_readable(&party)?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Request, State};
 use desk_engine::{
-    Amendment, Caller, DaySettings, DaySums, EngineError, KeptChange, KeptName, KeptPage, KeptPreview, KeptRequest,
-    KeptSearch, KeptView,
+    Amendment, Caller, DaySettings, DaySums, EngineError, QueuedChange, QueuedName, QueuedPage, QueuedPreview,
+    QueuedRequest, QueuedSearch, QueuedView,
 };
 use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, ProblemDetails, QueryParameters, Transient, json_body, json_items};
@@ -16,41 +16,44 @@ use utoipa::{IntoParams, ToSchema};
 use super::dry_run::{is_dry_run, misplaced_dry_run};
 use super::guard::{JsonBody, MayAdminister, MaySee, MaySettle, read_body};
 use super::instructions::{SettleQuery, is_array};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::problems::http_failure;
 
 /// The maximum number of instructions in an array. Their results are buffered until all have finished.
-const ARRAY_MAX: usize = 10_000;
+const ARRAY_ITEMS_MAX: usize = 10_000;
 
 /// One or more instructions to queue.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "it describes the body, whose items are read one by one so that each fails by itself")]
-pub(super) enum InstructionsToKeep {
-    One(Box<KeptRequest>),
-    Many(Vec<KeptRequest>),
+#[schema(as = InstructionsToKeep)]
+pub(super) enum InstructionsToQueue {
+    One(Box<QueuedRequest>),
+    Many(Vec<QueuedRequest>),
 }
 
 /// The instruction's current state, or its preview in a dry run. For an array, one result per instruction.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
-pub(super) enum KeptAnswer {
-    One(Box<KeptView>),
-    DryRun(KeptPreview),
-    Many(Vec<KeptResult>),
+#[schema(as = KeptAnswer)]
+pub(super) enum QueuedResponse {
+    One(Box<QueuedView>),
+    DryRun(QueuedPreview),
+    Many(Vec<QueuedResult>),
 }
 
 /// The result of one instruction in a bulk request. Contains `instruction`, `problem` or, in a dry run, `would`.
 #[derive(Debug, Serialize, ToSchema)]
-pub(super) struct KeptResult {
+#[schema(as = KeptResult)]
+pub(super) struct QueuedResult {
     /// The instruction's zero-based index in the request.
     index: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    instruction: Option<Box<KeptView>>,
+    instruction: Option<Box<QueuedView>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    would: Option<KeptPreview>,
+    would: Option<QueuedPreview>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Box<ProblemDetails>>,
 }
@@ -78,7 +81,8 @@ pub(super) struct ChangeQuery {
 
 /// How many instructions were released.
 #[derive(Debug, Serialize, ToSchema)]
-pub(super) struct Released {
+#[schema(as = Released)]
+pub(super) struct ReleasedCount {
     released: usize,
 }
 
@@ -87,71 +91,75 @@ pub(super) struct Released {
 /// The instruction settles automatically once it is approved, due, matched and funded. The desk responds when the
 /// instruction is durable and has either settled or is known to be waiting. Resubmitting an instruction returns its
 /// current state. The items of an array are queued in order.
-#[utoipa::path(post, path = "/v1/instructions", tag = "instructions", params(SettleQuery), request_body = InstructionsToKeep,
-    responses((status = 200, description = "The queued instruction", body = KeptAnswer)))]
+#[utoipa::path(post, path = "/v1/instructions", tag = "instructions", params(SettleQuery), request_body = InstructionsToQueue,
+    responses((status = 200, description = "The queued instruction", body = QueuedResponse)))]
 pub(super) async fn keep_instruction(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
     QueryParameters(query): QueryParameters<SettleQuery>,
     request: Request,
-) -> Result<(Option<axum::Extension<Transient>>, Json<KeptAnswer>), HttpFailure> {
+) -> Result<(Option<axum::Extension<Transient>>, Json<QueuedResponse>), HttpFailure> {
     let (is_trial, body) = (is_dry_run(query.dry_run.as_deref())?, read_body(request.into_body()).await?);
     if !is_array(&body) {
         let request = json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or(problem))?;
         let answer = keep_all(&desk, by, vec![request], is_trial).await.pop().expect("each instruction has a result");
         return Ok((None, Json(answer.map_err(http_failure)?)));
     }
-    let too_many =
-        || Problem::new(ProblemKind::MessageTooLarge, format!("an array may contain at most {ARRAY_MAX} instructions"));
-    let items = json_items(&body, ARRAY_MAX)?.ok_or_else(too_many)?;
+    let too_many = || {
+        Problem::new(
+            ProblemKind::MessageTooLarge,
+            format!("an array may contain at most {ARRAY_ITEMS_MAX} instructions"),
+        )
+    };
+    let items = json_items(&body, ARRAY_ITEMS_MAX)?.ok_or_else(too_many)?;
     // Refuse the whole array, because the dry run may be intended for the other items too.
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
         return Err(problem.into());
     }
-    let read: Vec<Result<KeptRequest, Problem>> = items.iter().map(|item| json_body(item)).collect();
+    let read: Vec<Result<QueuedRequest, Problem>> = items.iter().map(|item| json_body(item)).collect();
     let mut answers = keep_all(&desk, by, read.iter().flatten().cloned().collect(), is_trial).await.into_iter();
     let mut results = Vec::with_capacity(read.len());
     for (index, item) in read.into_iter().enumerate() {
-        let mut result = KeptResult { index, instruction: None, would: None, problem: None };
+        let mut result = QueuedResult { index, instruction: None, would: None, problem: None };
         match item.map_err(EngineError::from).and_then(|_| answers.next().expect("each instruction has a result")) {
-            Ok(KeptAnswer::One(view)) => result.instruction = Some(view),
-            Ok(KeptAnswer::DryRun(preview)) => result.would = Some(preview),
-            Ok(KeptAnswer::Many(_)) => unreachable!("an item is one instruction"),
+            Ok(QueuedResponse::One(view)) => result.instruction = Some(view),
+            Ok(QueuedResponse::DryRun(preview)) => result.would = Some(preview),
+            Ok(QueuedResponse::Many(_)) => unreachable!("an item is one instruction"),
             Err(error) => result.problem = Some(http_failure(error).0),
         }
         results.push(result);
     }
     let is_transient =
         results.iter().filter_map(|result| result.problem.as_ref()).any(|problem| problem.is_transient());
-    Ok((is_transient.then_some(axum::Extension(Transient)), Json(KeptAnswer::Many(results))))
+    Ok((is_transient.then_some(axum::Extension(Transient)), Json(QueuedResponse::Many(results))))
 }
 
 async fn keep_all(
     desk: &Desk,
     by: Arc<Principal>,
-    requests: Vec<KeptRequest>,
+    requests: Vec<QueuedRequest>,
     is_trial: bool,
-) -> Vec<Result<KeptAnswer, EngineError>> {
+) -> Vec<Result<QueuedResponse, EngineError>> {
     let (day, caller): (_, Arc<dyn Caller>) = (desk.engine.day(), by);
     if !is_trial {
         let kept = day.keep_all(&caller, requests).await;
-        return kept.into_iter().map(|view| view.map(|view| KeptAnswer::One(Box::new(view)))).collect();
+        return kept.into_iter().map(|view| view.map(|view| QueuedResponse::One(Box::new(view)))).collect();
     }
     let mut previews = Vec::new();
     for request in &requests {
-        previews.push(day.preview(&*caller, request).await.map(KeptAnswer::DryRun));
+        previews.push(day.preview(&*caller, request).await.map(QueuedResponse::DryRun));
     }
     previews
 }
 
 /// Search queued instructions
-#[utoipa::path(get, path = "/v1/instructions", tag = "instructions", params(KeptSearch),
-    responses((status = 200, description = "A page of instructions, newest first", body = KeptPage)))]
+#[utoipa::path(get, path = "/v1/instructions", tag = "instructions", params(QueuedSearch),
+    responses((status = 200, description = "A page of instructions, newest first", body = QueuedPage)))]
 pub(super) async fn list_instructions(
     State(desk): DeskState,
     MaySee(by): MaySee,
-    QueryParameters(search): QueryParameters<KeptSearch>,
-) -> Answered<KeptPage> {
+    QueryParameters(search): QueryParameters<QueuedSearch>,
+) -> JsonResult<QueuedPage> {
     let day = desk.engine.day();
     if search.exception.is_some() && search.before.is_none() {
         day.find_exceptions().await?;
@@ -164,14 +172,14 @@ pub(super) async fn list_instructions(
 /// Get a queued instruction
 #[utoipa::path(get, path = "/v1/instructions/{reference}", tag = "instructions",
     params(("reference" = String, Path, example = "K-1"), OwnerQuery),
-    responses((status = 200, description = "The instruction's current state", body = KeptView)))]
+    responses((status = 200, description = "The instruction's current state", body = QueuedView)))]
 pub(super) async fn get_instruction(
     State(desk): DeskState,
     MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(OwnerQuery { party }): QueryParameters<OwnerQuery>,
-) -> Answered<KeptView> {
-    let view = desk.engine.day().get(&by.token.sight(), &KeptName { reference, party, version: None }).await?;
+) -> JsonResult<QueuedView> {
+    let view = desk.engine.day().get(&by.token.sight(), &QueuedName { reference, party, version: None }).await?;
     desk.engine.day().note_seen(&*by, std::slice::from_ref(&view));
     Ok(Json(view))
 }
@@ -180,14 +188,14 @@ macro_rules! changes {
     ($($(#[doc = $text:literal])+ $name:ident $path:literal => $change:ident;)+) => {$(
         $(#[doc = $text])+
         #[utoipa::path(post, path = $path, tag = "instructions", params(("reference" = String, Path, example = "K-1"), ChangeQuery),
-            responses((status = 200, description = "The instruction after the change", body = KeptAnswer)))]
+            responses((status = 200, description = "The instruction after the change", body = QueuedResponse)))]
         pub(super) async fn $name(
             State(desk): DeskState,
             MaySettle(by): MaySettle,
             PathParameter(reference): PathParameter,
             QueryParameters(query): QueryParameters<ChangeQuery>,
-        ) -> Answered<KeptAnswer> {
-            change(&desk, by, reference, query, KeptChange::$change).await
+        ) -> JsonResult<QueuedResponse> {
+            change(&desk, by, reference, query, QueuedChange::$change).await
         }
     )+};
 }
@@ -221,15 +229,15 @@ changes! {
 /// if it has already settled.
 #[utoipa::path(post, path = "/v1/instructions/{reference}/amend", tag = "instructions", request_body = Amendment,
     params(("reference" = String, Path, example = "K-1"), ChangeQuery),
-    responses((status = 200, description = "The instruction after the change", body = KeptAnswer)))]
+    responses((status = 200, description = "The instruction after the change", body = QueuedResponse)))]
 pub(super) async fn amend_instruction(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
     PathParameter(reference): PathParameter,
     QueryParameters(query): QueryParameters<ChangeQuery>,
     JsonBody(amendment): JsonBody<Amendment>,
-) -> Answered<KeptAnswer> {
-    change(&desk, by, reference, query, KeptChange::Amend(Box::new(amendment))).await
+) -> JsonResult<QueuedResponse> {
+    change(&desk, by, reference, query, QueuedChange::Amend(Box::new(amendment))).await
 }
 
 async fn change(
@@ -237,12 +245,12 @@ async fn change(
     by: Arc<dyn Caller>,
     reference: String,
     ChangeQuery { party, version, dry_run }: ChangeQuery,
-    change: KeptChange,
-) -> Answered<KeptAnswer> {
-    let (day, name) = (desk.engine.day(), KeptName { reference, party, version });
+    change: QueuedChange,
+) -> JsonResult<QueuedResponse> {
+    let (day, name) = (desk.engine.day(), QueuedName { reference, party, version });
     let answer = match is_dry_run(dry_run.as_deref())? {
-        true => day.preview_change(&*by, &name, &change).await.map(KeptAnswer::DryRun),
-        false => day.change(&by, name, change).await.map(|view| KeptAnswer::One(Box::new(view))),
+        true => day.preview_change(&*by, &name, &change).await.map(QueuedResponse::DryRun),
+        false => day.change(&by, name, change).await.map(|view| QueuedResponse::One(Box::new(view))),
     };
     Ok(Json(answer.map_err(http_failure)?))
 }
@@ -250,7 +258,7 @@ async fn change(
 /// Get today's totals
 #[utoipa::path(get, path = "/v1/day", tag = "instructions",
     responses((status = 200, description = "Totals of the instructions that are open or ended today", body = DaySums)))]
-pub(super) async fn get_day(State(desk): DeskState, MaySee(by): MaySee) -> Answered<DaySums> {
+pub(super) async fn get_day(State(desk): DeskState, MaySee(by): MaySee) -> JsonResult<DaySums> {
     Ok(Json(desk.engine.day().sums(&by.token.sight()).await?))
 }
 
@@ -259,15 +267,15 @@ pub(super) async fn get_day(State(desk): DeskState, MaySee(by): MaySee) -> Answe
 /// A desk that starts from a backup or with a new journal puts all open instructions on hold. This call releases those
 /// holds for the token's parties.
 #[utoipa::path(post, path = "/v1/day/release", tag = "instructions",
-    responses((status = 200, description = "The number of instructions released", body = Released)))]
-pub(super) async fn release_day(State(desk): DeskState, MaySettle(by): MaySettle) -> Answered<Released> {
-    Ok(Json(Released { released: desk.engine.day().release_after_restore(&*by).await? }))
+    responses((status = 200, description = "The number of instructions released", body = ReleasedCount)))]
+pub(super) async fn release_day(State(desk): DeskState, MaySettle(by): MaySettle) -> JsonResult<ReleasedCount> {
+    Ok(Json(ReleasedCount { released: desk.engine.day().release_after_restore(&*by).await? }))
 }
 
 /// Get the settings of queued instructions
 #[utoipa::path(get, path = "/v1/settings", tag = "instructions",
     responses((status = 200, description = "The settings that apply to the token's parties", body = DaySettings)))]
-pub(super) async fn get_settings(State(desk): DeskState, MaySee(by): MaySee) -> Answered<DaySettings> {
+pub(super) async fn get_settings(State(desk): DeskState, MaySee(by): MaySee) -> JsonResult<DaySettings> {
     Ok(Json(desk.engine.day().settings(&by.token.sight()).await?))
 }
 
@@ -278,7 +286,7 @@ pub(super) async fn change_settings(
     State(desk): DeskState,
     MayAdminister(by): MayAdminister,
     JsonBody(change): JsonBody<DaySettings>,
-) -> Answered<DaySettings> {
+) -> JsonResult<DaySettings> {
     by.log_change("settings", &change)?;
     Ok(Json(desk.engine.day().change_settings(&change, false).await?))
 }

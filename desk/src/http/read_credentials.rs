@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::guard::{JsonBody, MaySettle};
 use super::signing::SigningKeys;
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
 use crate::principal::Principal;
@@ -26,14 +26,15 @@ use crate::principal::Principal;
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({ "party": "carol" })))]
-pub(super) struct PassRequest {
+#[schema(as = PassRequest)]
+pub(super) struct CredentialRequest {
     party: String,
 }
 
 /// An unsigned read credential.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = PreparedPass)]
-pub(super) struct PreparedPassView {
+pub(super) struct PreparedCredentialView {
     /// The content in hexadecimal. Append the signature to form the read credential.
     content: String,
     /// The 48 bytes to sign, in hexadecimal. Use Ed25519, or ECDSA with SHA-256 for a P-256 key.
@@ -47,15 +48,15 @@ pub(super) struct PreparedPassView {
 /// Prepare a read credential for external signing
 ///
 /// The credential is valid for 24 hours.
-#[utoipa::path(post, path = "/v1/prepare/pass", tag = "signing", request_body = PassRequest,
-    responses((status = 200, description = "The data to sign", body = PreparedPassView)))]
+#[utoipa::path(post, path = "/v1/prepare/pass", tag = "signing", request_body = CredentialRequest,
+    responses((status = 200, description = "The data to sign", body = PreparedCredentialView)))]
 pub(super) async fn prepare_pass(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
-    JsonBody(asked): JsonBody<PassRequest>,
-) -> Answered<PreparedPassView> {
+    JsonBody(asked): JsonBody<CredentialRequest>,
+) -> JsonResult<PreparedCredentialView> {
     let (unsigned, message, policy) = prepared(&desk, &by, &asked.party).await?;
-    Ok(Json(PreparedPassView {
+    Ok(Json(PreparedCredentialView {
         content: hex::encode(canonical_bytes(&unsigned)),
         message: hex::encode(message),
         policy,
@@ -86,7 +87,8 @@ pub(crate) async fn prepared(
 /// A signed read credential.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct NewPass {
+#[schema(as = NewPass)]
+pub(super) struct NewCredential {
     /// The credential in hexadecimal, as printed by `seriatim wallet pass`.
     pass: String,
     /// If `pass` is a prepared `content` followed by a signature, the entry of `policy.keys` that signed.
@@ -96,7 +98,7 @@ pub(super) struct NewPass {
 /// The expiry of a party's stored read credential.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = KeptPass)]
-pub(super) struct KeptPassView {
+pub(super) struct StoredCredentialView {
     party: String,
     /// Renew the credential before this time. Otherwise the party's events are delayed until it is renewed.
     valid_until: String,
@@ -106,15 +108,15 @@ pub(super) struct KeptPassView {
 ///
 /// On a private ledger, the desk needs a read credential for each party that it follows but whose key it does not hold.
 /// This call is idempotent.
-#[utoipa::path(post, path = "/v1/passes", tag = "signing", request_body = NewPass,
-    responses((status = 200, description = "The credential was stored", body = KeptPassView)))]
+#[utoipa::path(post, path = "/v1/passes", tag = "signing", request_body = NewCredential,
+    responses((status = 200, description = "The credential was stored", body = StoredCredentialView)))]
 pub(super) async fn add_pass(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
-    JsonBody(new): JsonBody<NewPass>,
-) -> Answered<KeptPassView> {
+    JsonBody(new): JsonBody<NewCredential>,
+) -> JsonResult<StoredCredentialView> {
     let (party, valid_until) = keep(&desk, &by, &new.pass, new.key.as_deref()).await?;
-    Ok(Json(KeptPassView { party, valid_until: time_text(valid_until) }))
+    Ok(Json(StoredCredentialView { party, valid_until: time_text(valid_until) }))
 }
 
 /// Verifies and stores a read credential. Returns the party's name and the time at which its stored credentials expire.

@@ -9,24 +9,24 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use desk_engine::{
     FailureFilter, FailurePage, FailureState, FailureView, FileFilter, FileInstructions, FileSummary, FileSummaryPage,
-    LineResult, Sight,
+    LineResult, Visibility,
 };
 use ledger::LogTime;
 use proto::Problem;
 use rest::{HttpFailure, PathParameter, QueryParameters, parsed, parsed_time};
 use serde::{Deserialize, Serialize};
-use trades::KeptStatus;
+use trades::QueuedStatus;
 use utoipa::{IntoParams, ToSchema};
 
 use super::guard::{MaySee, MaySettle};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::web_ui::file_stem;
 
-const PAGE_DEFAULT: usize = 100;
-const PAGE_MAX: usize = 1_000;
+const PAGE_SIZE_DEFAULT: usize = 100;
+const PAGE_SIZE_MAX: usize = 1_000;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -66,7 +66,7 @@ pub(super) async fn list_failures(
     State(desk): DeskState,
     MaySee(by): MaySee,
     QueryParameters(asked): QueryParameters<FailuresQuery>,
-) -> Answered<FailurePage> {
+) -> JsonResult<FailurePage> {
     let filter = FailureFilter {
         sight: by.token.sight(),
         state: failure_state(asked.state.as_deref())?,
@@ -92,7 +92,7 @@ pub(super) async fn dismiss_failure(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
     PathParameter(id): PathParameter,
-) -> Answered<FailureView> {
+) -> JsonResult<FailureView> {
     Ok(Json(dismiss(&desk, &by, &id).await?))
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn list_files(
     State(desk): DeskState,
     MaySee(by): MaySee,
     QueryParameters(asked): QueryParameters<FilesQuery>,
-) -> Answered<FileSummaryPage> {
+) -> JsonResult<FileSummaryPage> {
     let filter = FileFilter {
         sight: by.token.sight(),
         name: asked.name,
@@ -182,7 +182,7 @@ pub(super) async fn get_file(
     MaySee(by): MaySee,
     PathParameter(id): PathParameter,
     QueryParameters(asked): QueryParameters<LinesQuery>,
-) -> Answered<FileResults> {
+) -> JsonResult<FileResults> {
     let (after, limit) = (number("after", asked.after.as_deref())?.unwrap_or_default(), limit(asked.limit)?);
     let file = desk.results.file(&by.token.sight(), known_id("file", &id)?).await?;
     let page = desk.results.lines(&file, line_status(asked.status.as_deref())?, after, limit).await?;
@@ -202,7 +202,7 @@ pub(super) async fn get_file(
 /// first page.
 pub(crate) async fn kept_of(
     desk: &Desk,
-    sight: &Sight,
+    sight: &Visibility,
     file: &FileSummary,
     after: u64,
 ) -> Result<Option<FileInstructions>, Problem> {
@@ -239,7 +239,7 @@ pub(super) async fn approve_file(
     MaySettle(by): MaySettle,
     PathParameter(id): PathParameter,
     QueryParameters(asked): QueryParameters<ApprovalQuery>,
-) -> Answered<ApprovedFile> {
+) -> JsonResult<ApprovedFile> {
     let (day, sight, file) = (desk.engine.day(), by.token.sight(), known_id("file", &id)?);
     let approved = day.approve_file(&*by, file, asked.digest.as_deref()).await?;
     let instructions = day.of_file(&sight, file).await?;
@@ -263,7 +263,7 @@ pub(super) async fn get_file_answer(
     answer_file(&desk, &by.token.sight(), &id).await
 }
 
-pub(crate) async fn answer_file(desk: &Arc<Desk>, sight: &Sight, id: &str) -> Result<Response, HttpFailure> {
+pub(crate) async fn answer_file(desk: &Arc<Desk>, sight: &Visibility, id: &str) -> Result<Response, HttpFailure> {
     let file = desk.results.file(sight, known_id("file", id)?).await?;
     let (answer, media_type) = (desk.results.answer(&file)?, file.answer_type.unwrap_or_default());
     let name = file.name.as_deref().unwrap_or(id);
@@ -287,7 +287,7 @@ pub(crate) fn failure_state(name: Option<&str>) -> Result<Option<FailureState>, 
 }
 
 pub(crate) fn line_status(name: Option<&str>) -> Result<Option<&str>, Problem> {
-    let statuses = [["settled", "open", "failed"].as_slice(), &KeptStatus::ALL.map(KeptStatus::name)].concat();
+    let statuses = [["settled", "open", "failed"].as_slice(), &QueuedStatus::ALL.map(QueuedStatus::name)].concat();
     match name.is_none_or(|name| statuses.contains(&name)) {
         true => Ok(name),
         false => Err(Problem::bad_request("status", format!("must be one of {}", statuses.join(", ")))),
@@ -308,7 +308,7 @@ pub(crate) fn known_id(kind: &'static str, id: &str) -> Result<u64, Problem> {
 }
 
 fn limit(asked: Option<usize>) -> Result<usize, Problem> {
-    Some(asked.unwrap_or(PAGE_DEFAULT))
-        .filter(|limit| (1..=PAGE_MAX).contains(limit))
-        .ok_or_else(|| Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_MAX}")))
+    Some(asked.unwrap_or(PAGE_SIZE_DEFAULT))
+        .filter(|limit| (1..=PAGE_SIZE_MAX).contains(limit))
+        .ok_or_else(|| Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_SIZE_MAX}")))
 }

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use desk_engine::{
-    GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementProofs,
-    SettlementRecord, SettlementStatus, SettlementView, Sight, SoughtAmount,
+    AmountFilter, GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementProofs,
+    SettlementRecord, SettlementStatus, SettlementView, Visibility,
 };
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::guard::MaySee;
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::period::within;
 
-const PAGE_DEFAULT: usize = 100;
-const PAGE_MAX: usize = 1_000;
+const PAGE_SIZE_DEFAULT: usize = 100;
+const PAGE_SIZE_MAX: usize = 1_000;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -84,9 +84,9 @@ pub(super) async fn list_settlements(
     State(desk): DeskState,
     MaySee(by): MaySee,
     QueryParameters(asked): QueryParameters<SettlementsQuery>,
-) -> Answered<SettlementPage> {
+) -> JsonResult<SettlementPage> {
     let named = desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?;
-    let amount = |text: String| SoughtAmount::read(desk.engine.names(), "amount", &text, named.asset);
+    let amount = |text: String| AmountFilter::read(desk.engine.names(), "amount", &text, named.asset);
     let part = |text: String| ReferencePart::read("reference_contains", &text);
     let filter = SettlementFilter {
         status: asked.status,
@@ -97,9 +97,9 @@ pub(super) async fn list_settlements(
         ..named
     };
     let filter = within(&desk, filter, asked.from.as_deref(), asked.to.as_deref())?;
-    let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_DEFAULT));
-    if !(1..=PAGE_MAX).contains(&limit) {
-        return Err(Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_MAX}")).into());
+    let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_SIZE_DEFAULT));
+    if !(1..=PAGE_SIZE_MAX).contains(&limit) {
+        return Err(Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_SIZE_MAX}")).into());
     }
     let after = asked.after.filter(|after| !after.is_empty()).map(|after| parsed("after", &after)).transpose()?;
     let request = ReadRequest { filter, after, skip_gaps: asked.skip_gaps };
@@ -130,7 +130,7 @@ pub(super) async fn get_settlement(
     MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
-) -> Answered<SettlementView> {
+) -> JsonResult<SettlementView> {
     let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
     Ok(Json(desk.engine.presenter().view_of_found(&found).await?))
 }
@@ -163,7 +163,7 @@ pub(super) async fn get_receipt(
     MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
-) -> Answered<SettlementReceipt> {
+) -> JsonResult<SettlementReceipt> {
     let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
     let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
     let (held, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
@@ -210,7 +210,7 @@ pub(super) async fn get_proof(
     MaySee(by): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(asked): QueryParameters<OwnerQuery>,
-) -> Answered<ProofView> {
+) -> JsonResult<ProofView> {
     let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
     let file = desk.engine.proofs().file(&events_until(&desk, &found.record).await?).await?;
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
@@ -219,7 +219,7 @@ pub(super) async fn get_proof(
 /// Returns a settlement's events up to and including `last`, oldest first. The journal has no events for other desks'
 /// parties.
 async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
-    let mut events = match desk.engine.reader().life_of(&Sight::ALL, ReaderPosition::of(last)).await {
+    let mut events = match desk.engine.reader().life_of(&Visibility::ALL, ReaderPosition::of(last)).await {
         Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
         events => events?,
     };

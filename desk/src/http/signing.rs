@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::assets::NewAsset;
 use super::guard::{JsonBody, MaySettle};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::access_log::AccessEntry;
 use crate::desk::Desk;
 use crate::principal::Principal;
@@ -67,7 +67,7 @@ impl SigningKeys {
     }
 }
 
-async fn prepared_view(desk: &Desk, prepared: &Prepared) -> Answered<PreparedView> {
+async fn prepared_view(desk: &Desk, prepared: &Prepared) -> JsonResult<PreparedView> {
     let (body, (message, state)) = (prepared.body(), desk.engine.signing().message_of(prepared).await?);
     Ok(Json(PreparedView {
         words: desk.engine.presenter().words(body).await?,
@@ -91,7 +91,7 @@ pub(super) async fn prepare(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
     JsonBody(instruction): JsonBody<Instruction>,
-) -> Answered<PreparedView> {
+) -> JsonResult<PreparedView> {
     let prepared = Box::pin(desk.engine.signing().prepare(&*by, &instruction)).await.map_err(http_failure)?;
     let Json(mut view) = prepared_view(&desk, &prepared.transaction).await?;
     for merge in &prepared.merges {
@@ -113,7 +113,7 @@ pub(super) async fn prepare_description(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
     JsonBody(new): JsonBody<NewAsset>,
-) -> Answered<PreparedView> {
+) -> JsonResult<PreparedView> {
     let (asset, description) = new.resolve(&desk)?;
     by.token.may_act_for(&asset.issuer)?;
     let description = description.ok_or_else(|| Problem::bad_request("name", "is missing"))?;
@@ -155,7 +155,7 @@ pub(super) async fn submit(
     State(desk): DeskState,
     MaySettle(by): MaySettle,
     JsonBody(signed): JsonBody<SignedBody>,
-) -> Answered<SubmittedView> {
+) -> JsonResult<SubmittedView> {
     let signatures: Vec<&str> = signed.signatures.iter().map(String::as_str).collect();
     let (body, batch, records) =
         submit_signed(&desk, &by, &signed.body, &signatures, &signed.policy_signatures).await?;

@@ -11,9 +11,9 @@ use utoipa::IntoParams;
 use super::DeskState;
 use super::guard::MaySee;
 use crate::period::{period_end, period_start};
-use crate::statements::{NamedStatement, StatementFormat, StatementView};
+use crate::statements::{StatementFormat, StatementReport, StatementView};
 
-const LIMIT_MAX: usize = 100_000;
+const MOVEMENTS_MAX: usize = 100_000;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -64,8 +64,8 @@ pub(super) async fn get_statement(
     if at.is_some() && from.or(to).is_some() {
         return Err(Problem::bad_request("at", "cannot be combined with `from` or `to`").into());
     }
-    if asked.limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
-        return Err(Problem::bad_request("limit", format!("must be a number from 1 to {LIMIT_MAX}")).into());
+    if asked.limit.is_some_and(|limit| !(1..=MOVEMENTS_MAX).contains(&limit)) {
+        return Err(Problem::bad_request("limit", format!("must be a number from 1 to {MOVEMENTS_MAX}")).into());
     }
     let page =
         asked.page.map(|text| text.parse().map_err(|why: String| Problem::bad_request("page", why))).transpose()?;
@@ -77,5 +77,5 @@ pub(super) async fn get_statement(
             ..StatementRequest::between(party, from, to)
         },
     };
-    NamedStatement::make(&desk, &by.token.sight(), request).await?.answer(&desk, format, page).await
+    StatementReport::make(&desk, &by.token.sight(), request).await?.answer(&desk, format, page).await
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::guard::{JsonBody, MayAdminister};
-use super::{Answered, DeskState};
+use super::{DeskState, JsonResult};
 use crate::desk::Desk;
 use crate::principal::Principal;
 use crate::tokens::{AccessToken, TokenRight, new_secret, valid_token_name};
@@ -64,7 +64,7 @@ async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
 /// List the tokens
 #[utoipa::path(get, path = "/v1/tokens", tag = "tokens",
     responses((status = 200, description = "The tokens, without their secrets", body = Vec<TokenView>)))]
-pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> Answered<Vec<TokenView>> {
+pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> JsonResult<Vec<TokenView>> {
     let mut views = Vec::new();
     for token in desk.tokens.all() {
         views.push(view(&desk, &token).await?);
@@ -79,7 +79,7 @@ pub(super) async fn add_token(
     State(desk): DeskState,
     by: MayAdminister,
     JsonBody(new): JsonBody<TokenView>,
-) -> Answered<TokenView> {
+) -> JsonResult<TokenView> {
     Ok(Json(register_token(&desk, &by.0, new).await?))
 }
 

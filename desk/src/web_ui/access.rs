@@ -11,7 +11,7 @@ use rest::{HttpFailure, QueryParameters};
 use super::components::{party_markup, time};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use super::review::Review;
 use crate::http::read_credentials;
 use crate::http::tokens::{TokenView, register_token};
@@ -31,7 +31,7 @@ pub(super) fn token_form(form: &FilledForm) -> Markup {
     }
 }
 
-pub(super) async fn review_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn review_token(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
     let words = match token_words(&visit, &values) {
         Ok(words) => words,
@@ -43,7 +43,7 @@ pub(super) async fn review_token(visit: Visit, values: FormValues) -> Result<Res
     Ok(review.answer(&visit, &values))
 }
 
-fn token_words(visit: &Visit, values: &FormValues) -> Result<Markup, Problem> {
+fn token_words(visit: &UiRequest, values: &FormValues) -> Result<Markup, Problem> {
     let name = valid_token_name(values.required("token")?)?;
     let party = party_markup(&visit.desk, &visit.desk.engine.names().party("party", values.required("party")?)?);
     Ok(html! {
@@ -55,7 +55,7 @@ fn token_words(visit: &Visit, values: &FormValues) -> Result<Markup, Problem> {
     })
 }
 
-pub(super) async fn add_token(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn add_token(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let added = async {
         let may_settle = values.get("rights") == Some("settle");
         let new = TokenView {
@@ -85,7 +85,7 @@ pub(super) async fn add_token(visit: Visit, values: FormValues) -> Result<Respon
 }
 
 pub(super) async fn ask_for_pass(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
@@ -119,7 +119,7 @@ pub(super) async fn ask_for_pass(
     Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/parties")))
 }
 
-pub(super) async fn add_pass(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn add_pass(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let text = [values.required("content")?, values.required("signature")?].concat();
     read_credentials::keep(&visit.desk, &visit.by, &text, values.get("key")).await?;

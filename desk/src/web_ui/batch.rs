@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::{Redirect, Response};
-use desk_engine::Sight;
+use desk_engine::Visibility;
 use futures::{FutureExt, StreamExt};
 use ledger::dependency::{ConflictKind, Dependencies};
 use ledger::effects::Effects;
@@ -18,7 +18,7 @@ use tokio::sync::OnceCell;
 use super::components::{counted, missing, number, party_markup, short, time};
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::{Visit, with_part_timeout};
+use super::request::{UiRequest, with_part_timeout};
 use super::timeline::settlements_in;
 use crate::batches::{self, ReadBatch};
 use crate::contention::{first_signer, winner_of};
@@ -36,14 +36,14 @@ const RADIUS: usize = 14;
 
 /// Redirects to the requested batch, or to the newest batch if no number is given.
 pub(super) async fn find(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Redirect, HttpFailure> {
     let number = asked.get("number").map(batch_number).transpose()?.unwrap_or(visit.desk.engine.follower().reached());
     Ok(Redirect::to(&format!("/batches/{number}")))
 }
 
-pub(super) async fn show(visit: Visit, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
+pub(super) async fn show(visit: UiRequest, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
     let number = batch_number(&number)?;
     let content = Arc::new(OnceCell::new());
     visit.show(move |visit| render(visit, number, Arc::clone(&content)).boxed()).await
@@ -57,7 +57,11 @@ fn batch_number(text: &str) -> Result<u64, Problem> {
 
 /// Renders the batch screen. `content` caches the parts that never change between updates: the summary, and the graph
 /// with the table.
-async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 2]>>) -> Result<Screen, HttpFailure> {
+async fn render(
+    visit: UiRequest,
+    batch_number: u64,
+    content: Arc<OnceCell<[Markup; 2]>>,
+) -> Result<Screen, HttpFailure> {
     let (desk, newest) = (&visit.desk, visit.desk.engine.follower().reached());
     if !(1..=newest).contains(&batch_number) {
         let why = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
@@ -84,11 +88,11 @@ async fn render(visit: Visit, batch_number: u64, content: Arc<OnceCell<[Markup; 
     Ok(Screen::new(format!("Batch {batch_number}"), body).under("/ledger").live(!is_final))
 }
 
-async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2], HttpFailure> {
+async fn read(desk: &Arc<Desk>, sight: &Visibility, number: u64) -> Result<[Markup; 2], HttpFailure> {
     let ended = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
     let client = desk.engine.client();
     let batch = batches::from(client, number).await?.next().await.ok_or_else(ended)??;
-    let (head, is_whole) = (batch.head(), matches!(batch, ReadBatch::Whole(_)) && !sight.is_confined());
+    let (head, is_whole) = (batch.head(), matches!(batch, ReadBatch::Full(_)) && !sight.is_confined());
     let mut decided = batch.transactions(client, |_| true).await?;
     decided.retain(|decided| batches::is_seen(sight, decided));
     let draw = move |desk: &Desk| {
@@ -115,7 +119,7 @@ async fn read(desk: &Arc<Desk>, sight: &Sight, number: u64) -> Result<[Markup; 2
 }
 
 /// Renders the batch's attestations. Also returns whether every prover has finished with the batch.
-async fn attested(desk: &Desk, sight: &Sight, batch: u64) -> Result<(Markup, bool), Problem> {
+async fn attested(desk: &Desk, sight: &Visibility, batch: u64) -> Result<(Markup, bool), Problem> {
     let status = desk.engine.client().proof_status(client::Consistency::Local).await?;
     let provers: Vec<_> = status.provers.iter().map(|prover| prover.key).collect();
     let mut found = desk.engine.client().attestations_of(batch).await?;

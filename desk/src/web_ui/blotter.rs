@@ -6,8 +6,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use client::look_alike;
 use desk_engine::{
-    GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementRecord,
-    SettlementStatus, SoughtAmount,
+    AmountFilter, GapView, ReadPage, ReadRequest, ReaderPosition, ReferencePart, SettlementFilter, SettlementRecord,
+    SettlementStatus,
 };
 use futures::FutureExt;
 use maud::{Markup, html};
@@ -18,7 +18,7 @@ use super::components::{legs_markup, path_of, problem, status, time, written};
 use super::form::FormValues;
 use super::layout::Screen;
 use super::positions::positions;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::desk::Desk;
 use crate::period::within;
 use crate::tokens::TokenRight;
@@ -26,11 +26,11 @@ use crate::tokens::TokenRight;
 pub(super) const PARAMETERS: &[&str] = &["reference", "amount", "asset", "party", "status", "from", "to", "after"];
 pub(super) const EXPORT_PARAMETERS: &[&str] = &["reference", "amount", "asset", "party", "status", "from", "to"];
 
-const ROWS: usize = 30;
+const ROWS_PER_PAGE: usize = 30;
 /// The maximum number of journal reads for one screen. Each read scans at most 10,000 settlements.
-const READS_MAX: usize = 10;
+const JOURNAL_READS_MAX: usize = 10;
 /// The number of open proposals shown at the top of the blotter.
-const OPEN_ROWS: usize = 5;
+const OPEN_PROPOSAL_ROWS: usize = 5;
 /// The number of most recent journal gaps reported below the list.
 const GAPS_MAX: usize = 3;
 const STATUSES: [SettlementStatus; 6] = [
@@ -43,7 +43,7 @@ const STATUSES: [SettlementStatus; 6] = [
 ];
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     // On invalid input, show the form again with the user's values.
@@ -55,14 +55,14 @@ pub(super) async fn show(
 }
 
 /// Parses the blotter's search form into a settlement filter.
-pub(super) fn filter(visit: &Visit, asked: &FormValues) -> Result<SettlementFilter, Problem> {
+pub(super) fn filter(visit: &UiRequest, asked: &FormValues) -> Result<SettlementFilter, Problem> {
     let (desk, owned) = (&visit.desk, |name| asked.get(name).map(str::to_owned));
     let status = |name| {
         let unknown = || Problem::bad_request("status", "must be open, settled, rejected, withdrawn or expired");
         STATUSES.into_iter().find(|status| status.name() == name).ok_or_else(unknown)
     };
     let named = desk.engine.lookup().filter(&visit.sight(), owned("party"), owned("asset"), None)?;
-    let amount = |text| SoughtAmount::read(desk.engine.names(), "amount", text, named.asset);
+    let amount = |text| AmountFilter::read(desk.engine.names(), "amount", text, named.asset);
     let filter = SettlementFilter {
         status: asked.get("status").map(status).transpose()?,
         reference_part: asked.get("reference").map(|text| ReferencePart::read("reference", text)).transpose()?,
@@ -80,13 +80,13 @@ pub(super) fn gap_text(gap: &GapView) -> String {
     )
 }
 
-async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailure> {
     let desk = &visit.desk;
     let filter = filter(&visit, &asked)?;
     let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
     let is_whole = asked.given().all(|(name, _)| name == "party");
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..filter.clone() };
-    let open = if is_whole { newest(desk, open, None, OPEN_ROWS).await? } else { ReadPage::default() };
+    let open = if is_whole { newest(desk, open, None, OPEN_PROPOSAL_ROWS).await? } else { ReadPage::default() };
     let (party, (page, is_costly)) = (filter.party, search(desk, filter, asked.get("reference"), after).await?);
     let is_new = is_whole && party.is_none() && page.records.is_empty() && page.gaps.is_empty();
     let body = html! {
@@ -124,9 +124,9 @@ async fn search(
     reference: Option<&str>,
     after: Option<ReaderPosition>,
 ) -> Result<(ReadPage, bool), Problem> {
-    let (mut page, mut reads) = (newest(desk, filter.clone(), after, ROWS).await?, 1);
-    while page.next.is_some() && page.records.len() < ROWS && reads < READS_MAX {
-        let older = newest(desk, filter.clone(), page.next, ROWS - page.records.len()).await?;
+    let (mut page, mut reads) = (newest(desk, filter.clone(), after, ROWS_PER_PAGE).await?, 1);
+    while page.next.is_some() && page.records.len() < ROWS_PER_PAGE && reads < JOURNAL_READS_MAX {
+        let older = newest(desk, filter.clone(), page.next, ROWS_PER_PAGE - page.records.len()).await?;
         page.records.extend(older.records);
         (page.next, reads) = (older.next, reads + 1);
     }
@@ -134,7 +134,7 @@ async fn search(
     let whole = desk.engine.lookup().filter(&filter.sight, None, None, reference.map(str::to_owned));
     if let Some(whole) = whole.ok().and_then(|whole| whole.reference).filter(|_| after.is_none()) {
         let filter = SettlementFilter { reference: Some(whole), reference_part: None, ..filter };
-        page.records.extend(newest(desk, filter, None, ROWS).await?.records);
+        page.records.extend(newest(desk, filter, None, ROWS_PER_PAGE).await?.records);
         page.records.sort_by_key(|record| Reverse(record.position));
         page.records.dedup_by_key(|record| record.position);
     }
@@ -150,7 +150,7 @@ pub(super) async fn newest(
     desk.engine.reader().page(ReadRequest { filter, after, skip_gaps: true }, true, limit).await
 }
 
-fn filters(visit: &Visit, asked: &FormValues) -> Markup {
+fn filters(visit: &UiRequest, asked: &FormValues) -> Markup {
     let (book, sight) = (visit.desk.engine.names().book(), visit.sight());
     html! {
         form .filters.search role="search" action="/blotter" {
@@ -174,7 +174,7 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     }
 }
 
-async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
+async fn rows(visit: &UiRequest, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
     let desk = &visit.desk;
     let older = page.next.map(|end| asked.with("after", &end.to_string()).query());
     let is_whole = |record: &SettlementRecord| {
@@ -205,7 +205,7 @@ async fn rows(visit: &Visit, page: &ReadPage, asked: &FormValues) -> Result<Mark
 }
 
 /// Renders the ledger's retained record of a reference that is missing from the journal.
-async fn remembered(visit: &Visit, asked: &FormValues, says_absence: bool) -> Result<Markup, Problem> {
+async fn remembered(visit: &UiRequest, asked: &FormValues, says_absence: bool) -> Result<Markup, Problem> {
     let (desk, party) = (&visit.desk, asked.get("party").map(str::to_owned));
     let record = match desk.engine.lookup().by_reference(&visit.sight(), asked.required("reference")?, party).await {
         Ok(found) => found.record,
@@ -243,7 +243,7 @@ pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<M
     })
 }
 
-pub(super) async fn first_steps(visit: &Visit) -> Markup {
+pub(super) async fn first_steps(visit: &UiRequest) -> Markup {
     html! {
         .welcome {
             h2 { "Nothing has settled yet" }

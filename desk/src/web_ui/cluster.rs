@@ -14,13 +14,13 @@ use proto::Problem;
 use proto::wire::NodeOverview;
 
 use super::components::{counted, missing, number, short, time};
-use super::request::{Visit, with_part_timeout};
+use super::request::{UiRequest, with_part_timeout};
 use crate::batches;
 use crate::tokens::TokenRight;
 
 const BATCHES_SHOWN: u64 = 8;
 
-pub(super) async fn sections(visit: &Visit) -> Markup {
+pub(super) async fn sections(visit: &UiRequest) -> Markup {
     if visit.sight().is_confined() {
         return html! {};
     }

@@ -1,7 +1,7 @@
 //! Renders how a trade file's columns were interpreted, and the questions about ambiguous columns.
 
 use maud::{Markup, html};
-use trades::{ColumnMeaning, FileQuestion, TableReading};
+use trades::{ColumnMeaning, FileQuestion, ReadingReport};
 
 use super::components::sentence;
 
@@ -13,7 +13,7 @@ pub(super) struct MappingChoices {
     pub(super) may_save: bool,
 }
 
-pub(super) fn columns(reading: &TableReading) -> Markup {
+pub(super) fn columns(reading: &ReadingReport) -> Markup {
     let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
     html! {
         section .card {

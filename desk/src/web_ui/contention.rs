@@ -8,7 +8,7 @@ use ledger::Party;
 use maud::{Markup, html};
 
 use super::components::{counted, number, party_markup};
-use crate::contention::{LostRace, RACES_MAX, RacePrize, SCAN_BATCHES};
+use crate::contention::{ContendedResource, LostRace, RACES_MAX, SCAN_BATCHES};
 use crate::desk::Desk;
 
 const ROWS_MAX: usize = 12;
@@ -16,9 +16,9 @@ const COLUMNS_MAX: usize = 8;
 /// The number of colour intensities in the heat map.
 const SHADES: usize = 4;
 /// The `serial` strategy is recommended for up to this many losing transactions per position.
-const RIVALS_FOR_SERIAL: usize = 2;
+const SERIAL_CONTENDERS_MAX: usize = 2;
 /// The number of competing payments that fit into one transaction with `batching:50`.
-const RIVALS_FOR_BATCHING: usize = 50;
+const BATCHING_CONTENDERS_MAX: usize = 50;
 
 pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
     if races.is_empty() {
@@ -74,36 +74,36 @@ fn most_frequent<'a, K: Ord>(
     groups
 }
 
-fn prize_name(prize: RacePrize) -> String {
+fn prize_name(prize: ContendedResource) -> String {
     match prize {
-        RacePrize::Position(symbol) => format!("a position in {symbol}"),
-        RacePrize::Proposal => "a proposal".to_owned(),
-        RacePrize::Grant => "a grant".to_owned(),
-        RacePrize::Reference => "a reference".to_owned(),
+        ContendedResource::Position(symbol) => format!("a position in {symbol}"),
+        ContendedResource::Proposal => "a proposal".to_owned(),
+        ContendedResource::Grant => "a grant".to_owned(),
+        ContendedResource::Reference => "a reference".to_owned(),
     }
 }
 
-fn advice(desk: &Desk, loser: Option<Party>, prize: RacePrize, lost: &[&LostRace]) -> Markup {
+fn advice(desk: &Desk, loser: Option<Party>, prize: ContendedResource, lost: &[&LostRace]) -> Markup {
     let rivals = most_frequent(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
-    let strategy = if rivals <= RIVALS_FOR_SERIAL {
+    let strategy = if rivals <= SERIAL_CONTENDERS_MAX {
         "serial"
-    } else if rivals <= RIVALS_FOR_BATCHING {
+    } else if rivals <= BATCHING_CONTENDERS_MAX {
         "batching:50"
     } else {
         "shards:16:50"
     };
     html! {
         @match prize {
-            RacePrize::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own(&loser)) => {
+            ContendedResource::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own(&loser)) => {
                 "Another process also spends with this key. Send all of the party's instructions to one desk."
             },
-            RacePrize::Position(_) => {
+            ContendedResource::Position(_) => {
                 "Use the strategy " code { (strategy) } " in a single process. Up to " (number(rivals + 1)) " transactions competed for one position."
             },
-            RacePrize::Proposal => "The proposal had already been accepted, rejected, withdrawn or returned. Respond \
+            ContendedResource::Proposal => "The proposal had already been accepted, rejected, withdrawn or returned. Respond \
                 sooner, or use a longer expiry.",
-            RacePrize::Grant => "No strategy helps, because the issuer had revoked the grant.",
-            RacePrize::Reference => "No action is needed. A duplicate was rejected, so the reference settled only once.",
+            ContendedResource::Grant => "No strategy helps, because the issuer had revoked the grant.",
+            ContendedResource::Reference => "No action is needed. A duplicate was rejected, so the reference settled only once.",
         }
     }
 }

@@ -10,7 +10,7 @@ use trades::CsvCell::{Number, Text};
 use trades::CsvWriter;
 
 use super::form::FormValues;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::desk::Desk;
 use crate::period::date_text;
 use crate::statements::attachment;
@@ -37,7 +37,7 @@ const HEADINGS: [&str; 14] = [
 ];
 
 pub(super) async fn download(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let (desk, filter) = (&visit.desk, super::blotter::filter(&visit, &asked)?);

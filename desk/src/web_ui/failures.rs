@@ -11,30 +11,30 @@ use super::components::{sentence, written};
 use super::file_results::{self, amount, code, stamp};
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::http::results::{self, failure_state, number};
 use crate::period::{period_end, period_start};
 use crate::tokens::TokenRight;
 
-const ROWS: usize = 30;
+const ROWS_PER_PAGE: usize = 30;
 /// The number of failures, and separately of files, listed on the Today screen.
 const ATTENTION_ROWS: usize = 5;
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.show(move |visit| render(visit, asked.clone()).boxed()).await
 }
 
-pub(super) async fn dismiss(visit: Visit, PathParameter(id): PathParameter) -> Result<Redirect, HttpFailure> {
+pub(super) async fn dismiss(visit: UiRequest, PathParameter(id): PathParameter) -> Result<Redirect, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     results::dismiss(&visit.desk, &visit.by, &id).await?;
     Ok(Redirect::to("/failures"))
 }
 
 /// The newest open failures and the files that need attention or an approval, as one card. `None` if there are none.
-pub(super) async fn attention(visit: &Visit) -> Result<Option<Markup>, Problem> {
+pub(super) async fn attention(visit: &UiRequest) -> Result<Option<Markup>, Problem> {
     let store = &visit.desk.results;
     let open = FailureFilter { sight: visit.sight(), state: Some(FailureState::Open), ..FailureFilter::default() };
     let page = store.failures(&open, None, ATTENTION_ROWS).await?;
@@ -58,7 +58,7 @@ pub(super) async fn attention(visit: &Visit) -> Result<Option<Markup>, Problem> 
     }))
 }
 
-async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailure> {
     let owned = |name| asked.get(name).map(str::to_owned);
     let filter = FailureFilter {
         sight: visit.sight(),
@@ -71,7 +71,7 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
         since: asked.get("since").map(|text| period_start(&visit.desk, "since", text)).transpose()?,
         until: asked.get("until").map(|text| period_end(&visit.desk, "until", text)).transpose()?,
     };
-    let page = visit.desk.results.failures(&filter, number("after", asked.get("after"))?, ROWS).await?;
+    let page = visit.desk.results.failures(&filter, number("after", asked.get("after"))?, ROWS_PER_PAGE).await?;
     let body = html! {
         .heading { h1 { "Failures" } a href="/files" { "File results" } }
         section .card {
@@ -114,7 +114,7 @@ fn filters(asked: &FormValues) -> Markup {
     }
 }
 
-fn table(visit: &Visit, failures: &[FailureView]) -> Markup {
+fn table(visit: &UiRequest, failures: &[FailureView]) -> Markup {
     html! {
         table .stacked.results {
             thead { tr { th { "Reference" } th { "Instruction and error" } th { "Sent (UTC)" } th .right { "State" } } }
@@ -123,7 +123,7 @@ fn table(visit: &Visit, failures: &[FailureView]) -> Markup {
     }
 }
 
-fn row(visit: &Visit, failure: &FailureView) -> Markup {
+fn row(visit: &UiRequest, failure: &FailureView) -> Markup {
     let reference = failure.reference.as_deref().unwrap_or("No reference");
     html! {
         tr {

@@ -9,20 +9,20 @@ use super::components::{counted, written};
 use super::file_results::amount;
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::http::results::known_id;
 use crate::tokens::TokenRight;
 
 /// The maximum number of files awaiting approval that the Today screen lists.
-const LISTED_MAX: usize = 5;
+const LISTED_FILES_MAX: usize = 5;
 
-pub(super) async fn show(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
+pub(super) async fn show(visit: UiRequest, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
     let id = known_id("file", &id)?;
     visit.show(move |visit| render(visit, id).boxed()).await
 }
 
 pub(super) async fn approve(
-    visit: Visit,
+    visit: UiRequest,
     PathParameter(id): PathParameter,
     values: FormValues,
 ) -> Result<Redirect, HttpFailure> {
@@ -37,9 +37,9 @@ pub(super) fn path_of(id: impl std::fmt::Display) -> String {
 }
 
 /// Renders the files awaiting approval, oldest first, or returns `None` if there are none.
-pub(super) async fn waiting(visit: &Visit) -> Option<Markup> {
+pub(super) async fn waiting(visit: &UiRequest) -> Option<Markup> {
     let (files, mut rows) = (visit.desk.engine.day().files_awaiting_approval(&visit.sight()), Vec::new());
-    for (id, count) in files.iter().take(LISTED_MAX) {
+    for (id, count) in files.iter().take(LISTED_FILES_MAX) {
         rows.push((id, name_of(visit, *id).await, count));
     }
     (!files.is_empty()).then(|| {
@@ -48,18 +48,18 @@ pub(super) async fn waiting(visit: &Visit) -> Option<Markup> {
             table { tbody { @for (id, name, count) in rows {
                 tr { td { a href=(path_of(id)) { (written(&name)) } } td .right { (counted(count, "instruction", "instructions")) } }
             } } }
-            @if files.len() > LISTED_MAX { p .hint { "And " (counted(files.len() - LISTED_MAX, "later file", "later files")) "." } }
+            @if files.len() > LISTED_FILES_MAX { p .hint { "And " (counted(files.len() - LISTED_FILES_MAX, "later file", "later files")) "." } }
         }
     })
 }
 
 /// Returns the file's name, or a label with its id if its results were deleted or are not visible to the caller.
-async fn name_of(visit: &Visit, id: u64) -> String {
+async fn name_of(visit: &UiRequest, id: u64) -> String {
     let file = visit.desk.results.file(&visit.sight(), id).await;
     file.ok().and_then(|file| file.name).unwrap_or_else(|| format!("File {id}"))
 }
 
-async fn render(visit: Visit, id: u64) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, id: u64) -> Result<Screen, HttpFailure> {
     let (kept, name) = (visit.desk.engine.day().of_file(&visit.sight(), id).await?, name_of(&visit, id).await);
     let has_results = visit.desk.results.file(&visit.sight(), id).await.is_ok();
     let body = html! {

@@ -1,22 +1,22 @@
 //! Renders stored file results: the list of files, and the result of each line in a file.
 
-use desk_engine::{FileInstructions, FileState, FileSummary, KeptUnder, LineResult, PastProblem};
+use desk_engine::{FileInstructions, FileState, FileSummary, LineResult, PastProblem, QueuedKey};
 use maud::{Markup, html};
 use rest::HttpFailure;
 
 use super::components::{counted, number, sentence, written};
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::http::results;
 
-const ROWS: usize = 100;
+const ROWS_PER_PAGE: usize = 100;
 
-pub(super) async fn screen(visit: Visit, id: String, asked: FormValues) -> Result<Screen, HttpFailure> {
+pub(super) async fn screen(visit: UiRequest, id: String, asked: FormValues) -> Result<Screen, HttpFailure> {
     let (store, path) = (&visit.desk.results, format!("/files/{id}"));
     let file = store.file(&visit.sight(), results::known_id("file", &id)?).await?;
     let (status, after) = (results::line_status(asked.get("status"))?, results::number("after", asked.get("after"))?);
-    let page = store.lines(&file, status, after.unwrap_or_default(), ROWS).await?;
+    let page = store.lines(&file, status, after.unwrap_or_default(), ROWS_PER_PAGE).await?;
     let kept = results::kept_of(&visit.desk, &visit.sight(), &file, after.unwrap_or_default()).await?;
     let link = |status: &str, after: u64| {
         format!("{path}?{}", asked.with("status", status).with("after", &after.to_string()).query())
@@ -139,7 +139,7 @@ fn row(line: &LineResult) -> Markup {
     }
 }
 
-fn instruction_path(kept: &KeptUnder) -> String {
+fn instruction_path(kept: &QueuedKey) -> String {
     let name = [("party", &kept.party), ("reference", &kept.reference)];
     format!("/instruction?{}", serde_urlencoded::to_string(name).unwrap_or_default())
 }

@@ -19,24 +19,25 @@ use super::components::{counted, file_stem, number, problem, sentence, written};
 use super::file_results::{self, amount, line_table};
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::tokens::TokenRight;
-use crate::uploads::{NAME_CHARACTERS_MAX, PassEnd, SHOWN_LINES_MAX, UPLOADS_MAX, Upload, UploadPass};
+use crate::uploads::{NAME_CHARACTERS_MAX, RunOutcome, SHOWN_LINES_MAX, UPLOADS_MAX, Upload, UploadRun};
 
 const LISTED_FILES: usize = 30;
 /// The maximum number of totals shown on a screen. Totals with a shortfall come first.
 const SHOWN_SUMS_MAX: usize = 100;
-const EXAMPLE: &str = "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
+const EXAMPLE_FILE: &str =
+    "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
 
 pub(super) async fn show_all(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
     visit.show(move |visit| drop_screen(visit, after).boxed()).await
 }
 
-async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFailure> {
+async fn drop_screen(visit: UiRequest, after: Option<u64>) -> Result<Screen, HttpFailure> {
     let filter = FileFilter { sight: visit.sight(), ..FileFilter::default() };
     let past = visit.desk.results.files(&filter, after, LISTED_FILES).await?;
     let waiting = super::file_approval::waiting(&visit).await;
@@ -55,7 +56,7 @@ async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFai
             progress hidden aria-label="Upload" {}
             p .wrong role="alert" data-failure {}
             noscript { p .wrong { "File uploads require JavaScript." } }
-            details { summary { "Example file" } pre { (EXAMPLE) } }
+            details { summary { "Example file" } pre { (EXAMPLE_FILE) } }
         }
         }
         @if !uploads.is_empty() {
@@ -84,7 +85,7 @@ async fn drop_screen(visit: Visit, after: Option<u64>) -> Result<Screen, HttpFai
 }
 
 pub(super) async fn receive(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
     request: Request,
 ) -> Result<Redirect, HttpFailure> {
@@ -98,7 +99,7 @@ pub(super) async fn receive(
 }
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     PathParameter(id): PathParameter,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
@@ -117,7 +118,7 @@ pub(super) async fn show(
 /// Handles an upload's form, which applies the chosen options, repeats the dry run, settles the file or stops
 /// processing.
 pub(super) async fn decide(
-    visit: Visit,
+    visit: UiRequest,
     PathParameter(id): PathParameter,
     values: FormValues,
 ) -> Result<Redirect, HttpFailure> {
@@ -149,11 +150,11 @@ pub(super) async fn decide(
     Ok(Redirect::to(&path_of(&upload)))
 }
 
-pub(super) async fn download(visit: Visit, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
+pub(super) async fn download(visit: UiRequest, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
     let Ok(upload) = found(&visit, &id) else {
         return crate::http::results::answer_file(&visit.desk, &visit.sight(), &id).await;
     };
-    let Some(PassEnd::Answered { answer, media_type, extension }) = upload.pass().end else {
+    let Some(RunOutcome::Completed { answer, media_type, extension }) = upload.pass().end else {
         return Err(Problem::new(ProblemKind::NotFound, "this file has no response file yet").into());
     };
     let stem = file_stem(upload.name.rsplit_once('.').map_or(&upload.name, |(stem, _)| stem));
@@ -165,7 +166,7 @@ pub(super) async fn download(visit: Visit, PathParameter(id): PathParameter) -> 
     Ok((headers, Body::from_stream(answer.chunks())).into_response())
 }
 
-fn found(visit: &Visit, id: &str) -> Result<Arc<Upload>, Problem> {
+fn found(visit: &UiRequest, id: &str) -> Result<Arc<Upload>, Problem> {
     visit.desk.uploads.of(&visit.by).into_iter().find(|upload| upload.id.to_string() == id).ok_or_else(gone)
 }
 
@@ -181,27 +182,27 @@ fn path_of(upload: &Upload) -> String {
     format!("/files/{}", upload.id)
 }
 
-fn state(pass: &UploadPass) -> Markup {
+fn state(pass: &UploadRun) -> Markup {
     let (class, text) = match (&pass.end, pass.options.dry_run) {
         (None, true) => ("", "being checked"),
         (None, false) => ("open", "settling"),
-        (Some(PassEnd::Questions(_)), _) => ("open", "needs an answer"),
-        (Some(PassEnd::Answered { .. }), true) if pass.settled_before > 0 && pass.new_lines() == 0 => {
+        (Some(RunOutcome::Ambiguous(_)), _) => ("open", "needs an answer"),
+        (Some(RunOutcome::Completed { .. }), true) if pass.settled_before > 0 && pass.new_lines() == 0 => {
             ("settled", "already settled")
         }
-        (Some(PassEnd::Answered { .. }), true) => ("open", "checked, not settled"),
-        (Some(PassEnd::Answered { .. }), false) if pass.awaited.is_some() => ("open", "awaiting approval"),
-        (Some(PassEnd::Answered { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
+        (Some(RunOutcome::Completed { .. }), true) => ("open", "checked, not settled"),
+        (Some(RunOutcome::Completed { .. }), false) if pass.awaited.is_some() => ("open", "awaiting approval"),
+        (Some(RunOutcome::Completed { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
             ("failed", "done, with failures")
         }
-        (Some(PassEnd::Answered { .. }), false)
+        (Some(RunOutcome::Completed { .. }), false)
             if pass.options.keep && pass.lines > Some(pass.count(LineStatus::Settled)) =>
         {
             ("open", "queued")
         }
-        (Some(PassEnd::Answered { .. }), false) => ("settled", "done"),
-        (Some(PassEnd::Failed(_)), _) => ("failed", "failed"),
-        (Some(PassEnd::Stopped), _) => ("", "stopped"),
+        (Some(RunOutcome::Completed { .. }), false) => ("settled", "done"),
+        (Some(RunOutcome::Failed(_)), _) => ("failed", "failed"),
+        (Some(RunOutcome::Stopped), _) => ("", "stopped"),
     };
     html! { span class={ "badge " (class) } { (text) } }
 }
@@ -225,7 +226,7 @@ fn screen(upload: &Upload, choices: &MappingChoices) -> Screen {
     Screen::new(&upload.name, body).under("/files").live(pass.end.is_none())
 }
 
-fn progress(pass: &UploadPass, lines: u64) -> Markup {
+fn progress(pass: &UploadRun, lines: u64) -> Markup {
     html! {
         dl .facts {
             div { dt { "Lines" } dd .figure { (number(lines)) } }
@@ -238,27 +239,27 @@ fn progress(pass: &UploadPass, lines: u64) -> Markup {
     }
 }
 
-fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup {
+fn next_step(pass: &UploadRun, path: &str, choices: &MappingChoices) -> Markup {
     let again = html! { button name="action" value="check" { "Check again" } };
     let has_answers = pass.options.answers != FileMapping::default() || pass.options.mapping.is_some();
     let forget =
         html! { @if has_answers { button name="action" value="forget" formnovalidate { "Reset my answers" } } };
     html! {
         @if pass.is_repeated { p .wrong role="alert" { "The date or the address book has changed, so the file was checked again. Nothing has settled." } }
-        @if matches!(pass.end, Some(PassEnd::Answered { .. })) && pass.options.dry_run { (consequence(pass)) }
+        @if matches!(pass.end, Some(RunOutcome::Completed { .. })) && pass.options.dry_run { (consequence(pass)) }
         @match &pass.end {
             None => .actions {
                 // Hide Stop during a dry run, because the Settle button could replace it just as the user clicks.
                 @if !pass.options.dry_run { button name="action" value="stop" { "Stop" } }
                 span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "Processing continues if you leave this page." } }
             },
-            Some(PassEnd::Questions(questions)) => {
+            Some(RunOutcome::Ambiguous(questions)) => {
                 p { "This file can be read in more than one way. Nothing has settled." }
                 @for (number, asked) in questions.iter().enumerate() { (question(number, asked)) }
                 (own_answers(choices, pass.save_as.as_deref()))
                 .actions { button .primary name="action" value="check" { "Apply answers" } (forget) }
             },
-            Some(PassEnd::Answered { .. }) => .actions {
+            Some(RunOutcome::Completed { .. }) => .actions {
                 @let new = pass.new_lines();
                 @if pass.options.dry_run && pass.count(LineStatus::Understood) > 0 {
                     button .primary[new > 0] name="action" value="settle" {
@@ -271,8 +272,8 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
                 @if pass.options.dry_run { (other_way(pass)) (forget) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
                 @if pass.options.dry_run && new > 0 { span .hint { "The check did not settle or reserve anything." } }
             },
-            Some(PassEnd::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) @if pass.options.dry_run { (other_way(pass)) } (forget) a href="/files" { "Upload another file" } } },
-            Some(PassEnd::Stopped) => .actions {
+            Some(RunOutcome::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) @if pass.options.dry_run { (other_way(pass)) } (forget) a href="/files" { "Upload another file" } } },
+            Some(RunOutcome::Stopped) => .actions {
                 (again)
                 @if !pass.options.dry_run { span .hint { "Lines that were in flight may still have settled. Check the file again to see which." } }
             },
@@ -281,7 +282,7 @@ fn next_step(pass: &UploadPass, path: &str, choices: &MappingChoices) -> Markup 
 }
 
 /// Explains what the Settle button will do.
-fn consequence(pass: &UploadPass) -> Markup {
+fn consequence(pass: &UploadRun) -> Markup {
     html! {
         p #consequence {
             @if pass.options.keep {
@@ -299,7 +300,7 @@ fn consequence(pass: &UploadPass) -> Markup {
 }
 
 /// Renders the button that repeats the dry run with queueing toggled.
-fn other_way(pass: &UploadPass) -> Markup {
+fn other_way(pass: &UploadRun) -> Markup {
     html! {
         button #keep name="keep" value=(!pass.options.keep) formnovalidate {
             @if pass.options.keep { "Check without queueing" } @else { "Check with queueing" }

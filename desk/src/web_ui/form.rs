@@ -188,7 +188,7 @@ impl FilledForm {
 }
 
 /// Renders the `parties` and `assets` datalists for autocompletion.
-pub(super) fn suggestions(desk: &Desk, sight: &desk_engine::Sight) -> Markup {
+pub(super) fn suggestions(desk: &Desk, sight: &desk_engine::Visibility) -> Markup {
     let book = desk.engine.names().book();
     html! {
         datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option value=(name) {} } }

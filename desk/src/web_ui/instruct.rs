@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use super::components::{warnings, written};
 use super::form::{FilledForm, FormValues, suggestions};
 use super::layout::Screen;
-use super::request::{Visit, with_screen_timeout};
+use super::request::{UiRequest, with_screen_timeout};
 use super::review::{Review, with_amounts};
 use super::signing;
 use crate::problems::http_failure;
@@ -22,7 +22,7 @@ const ACTIONS: [(&str, &str); 3] = [("propose", "Swap"), ("pay", "Payment"), ("i
 const FIELDS: [&str; 6] = ["party", "counterparty", "deliver", "receive", "reference", "expires_in"];
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
@@ -32,21 +32,26 @@ pub(super) async fn show(
 }
 
 /// Generates a random reference. It is created with the form, so that submitting the form twice settles only once.
-pub(super) fn new_reference(visit: &Visit) -> String {
+pub(super) fn new_reference(visit: &UiRequest) -> String {
     format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24)
 }
 
-pub(super) async fn send(visit: Visit, values: FormValues) -> Response {
+pub(super) async fn send(visit: UiRequest, values: FormValues) -> Response {
     carry_out(&visit, &values).await.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
 }
 
-pub(super) async fn review(visit: Visit, values: FormValues) -> Response {
+pub(super) async fn review(visit: UiRequest, values: FormValues) -> Response {
     let reviewed = ask(&visit, &values, "/new", &format!("/new?{}", values.query())).await;
     reviewed.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
 }
 
 /// Shows a preview of the instruction, with a confirmation button that posts to the route `action`.
-pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: &str) -> Result<Response, HttpFailure> {
+pub(super) async fn ask(
+    visit: &UiRequest,
+    values: &FormValues,
+    action: &str,
+    back: &str,
+) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let instruction = instruction(values)?;
     if is_signed_elsewhere(visit, &instruction)? {
@@ -86,7 +91,7 @@ pub(super) async fn ask(visit: &Visit, values: &FormValues, action: &str, back: 
     Ok(Review { words, consequence, button, action, back, section: "/blotter" }.answer(visit, values))
 }
 
-fn is_signed_elsewhere(visit: &Visit, instruction: &Instruction) -> Result<bool, Problem> {
+fn is_signed_elsewhere(visit: &UiRequest, instruction: &Instruction) -> Result<bool, Problem> {
     let names = visit.desk.engine.names();
     let party = names.party("party", &instruction.party)?;
     Ok(!names.is_own(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
@@ -94,7 +99,7 @@ fn is_signed_elsewhere(visit: &Visit, instruction: &Instruction) -> Result<bool,
 
 /// Executes the instruction and redirects to its settlement, or shows the signing screen if the desk does not hold the
 /// key.
-pub(super) async fn carry_out(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn carry_out(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let (desk, instruction) = (&visit.desk, instruction(values)?);
     if is_signed_elsewhere(visit, &instruction)? {
@@ -132,7 +137,7 @@ pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
 }
 
 /// Returns the name and label of each party that the user may act for.
-pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
+pub(super) fn actors(visit: &UiRequest) -> Vec<(String, String)> {
     let permitted = visit.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
         visit.by.token.may_act_for(party).is_ok() && !visit.desk.engine.names().is_key_missing(party)
     });
@@ -166,7 +171,7 @@ fn keep_instead(form: &FilledForm) -> Option<String> {
     may_help.then(|| format!("/instructions/new?{}", values.query()))
 }
 
-fn answer(visit: &Visit, form: &FilledForm) -> Response {
+fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
     let known = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
     let ((action, _), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
     let (is_swap, is_issue) = (action == "propose", action == "issue");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use client::{Cluster, Consistency, NodeProbe};
-use desk_engine::{PULSE_SECONDS, PulseSecond};
+use desk_engine::{ACTIVITY_WINDOW_SECONDS, ActivitySample};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::convert::ProofStatus;
@@ -14,18 +14,18 @@ use rest::HttpFailure;
 use super::components::{counted, missing, number, short};
 use super::contention::heat_map;
 use super::layout::Screen;
-use super::request::{Visit, with_part_timeout};
+use super::request::{UiRequest, with_part_timeout};
 
 /// The seconds over which the present rate is averaged.
-const PRESENT_SECONDS: u8 = 5;
+const RATE_WINDOW_SECONDS: u8 = 5;
 /// The height of a chart, in SVG user units.
 const CHART_HEIGHT: u64 = 100;
 
-pub(super) async fn show(visit: Visit) -> Result<Response, HttpFailure> {
+pub(super) async fn show(visit: UiRequest) -> Result<Response, HttpFailure> {
     visit.show(|visit| render(visit).boxed()).await
 }
 
-async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
     let (desk, client) = (&visit.desk, visit.desk.engine.client());
     let sight = visit.sight();
     let (operations, cluster, probes, proofs, races) = tokio::join!(
@@ -124,44 +124,45 @@ fn provers(status: &ProofStatus, newest: u64, with_words: bool) -> Markup {
     }
 }
 
-fn settlements(seconds: &[PulseSecond], total: u64) -> Markup {
+fn settlements(seconds: &[ActivitySample], total: u64) -> Markup {
     let counts: Vec<u64> = seconds.iter().map(|second| second.settlements).collect();
-    let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
+    let recent: u64 = counts.iter().rev().take(RATE_WINDOW_SECONDS.into()).sum();
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
         h2 { "Settlements" }
-        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " per second, " (number(total)) " since the desk started" } }
+        p .figure { (number(recent.div_ceil(RATE_WINDOW_SECONDS.into()))) span { " per second, " (number(total)) " since the desk started" } }
         (chart(&[("strong", &counts)], "Settlements per second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
         p .hint { "Payments, issues and swaps of this desk's parties." }
     }
 }
 
-fn rate(seconds: &[PulseSecond], size: u64, with_instructions: bool) -> Markup {
+fn rate(seconds: &[ActivitySample], size: u64, with_instructions: bool) -> Markup {
     let counts: Vec<u64> = seconds.iter().map(|second| second.transactions).collect();
-    let recent: u64 = counts.iter().rev().take(PRESENT_SECONDS.into()).sum();
-    let instructions: usize = seconds.iter().rev().take(PRESENT_SECONDS.into()).map(|second| second.instructions).sum();
+    let recent: u64 = counts.iter().rev().take(RATE_WINDOW_SECONDS.into()).sum();
+    let instructions: usize =
+        seconds.iter().rev().take(RATE_WINDOW_SECONDS.into()).map(|second| second.instructions).sum();
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
         h2 { "Transactions" }
-        p .figure { (number(recent.div_ceil(PRESENT_SECONDS.into()))) span { " per second, " (number(size)) " in total" } }
+        p .figure { (number(recent.div_ceil(RATE_WINDOW_SECONDS.into()))) span { " per second, " (number(size)) " in total" } }
         (chart(&[("strong", &counts)], "Transactions per second"))
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
         p .hint {
             "Across the whole ledger. A transaction can contain many settlements."
-            @if with_instructions { " This desk processes " (counted(instructions.div_ceil(PRESENT_SECONDS.into()), "instruction", "instructions")) " per second." }
+            @if with_instructions { " This desk processes " (counted(instructions.div_ceil(RATE_WINDOW_SECONDS.into()), "instruction", "instructions")) " per second." }
         }
     }
 }
 
-fn latency(seconds: &[PulseSecond]) -> Markup {
+fn latency(seconds: &[ActivitySample]) -> Markup {
     let series = |percent| -> Vec<u64> {
         let micros =
-            |second: &PulseSecond| percentile(second.latencies.clone(), percent).unwrap_or_default().as_micros();
+            |second: &ActivitySample| percentile(second.latencies.clone(), percent).unwrap_or_default().as_micros();
         seconds.iter().map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT)).collect()
     };
     let (medians, tails) = (series(50), series(99));
-    let last = seconds.iter().rev().filter(|second| !second.latencies.is_empty()).take(PRESENT_SECONDS.into());
+    let last = seconds.iter().rev().filter(|second| !second.latencies.is_empty()).take(RATE_WINDOW_SECONDS.into());
     let median = percentile(last.flat_map(|second| second.latencies.iter().copied()).collect(), 50);
     let peak = Duration::from_micros(tails.iter().copied().max().unwrap_or_default());
     html! {
@@ -196,7 +197,7 @@ fn chart(series: &[(&str, &[u64])], label: &str) -> Markup {
         })
     };
     html! {
-        svg .chart viewBox={ "0 0 " (PULSE_SECONDS) " " (CHART_HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
+        svg .chart viewBox={ "0 0 " (ACTIVITY_WINDOW_SECONDS) " " (CHART_HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
             @for (class, values) in series { path class=(class) d=(bars(values)) {} }
         }
     }

@@ -12,7 +12,7 @@ use rest::{HttpFailure, QueryParameters, parsed};
 use super::components::{counted, party_markup, written};
 use super::form::{FilledForm, FormValues, suggestions};
 use super::layout::Screen;
-use super::request::{Visit, with_part_timeout};
+use super::request::{UiRequest, with_part_timeout};
 use super::review::Review;
 use super::{access, instruct, signing};
 use crate::desk::Desk;
@@ -24,7 +24,7 @@ use crate::tokens::TokenRight;
 /// The maximum number of rows in the parties table and in the assets table.
 const ROWS_MAX: usize = 500;
 /// The example assets, each as issuer, symbol, name, decimals and initial supply.
-const EXAMPLE: [(&str, &str, &str, u8, &str); 2] =
+const EXAMPLE_ASSETS: [(&str, &str, &str, u8, &str); 2] =
     [("alice", "USD", "US dollar", 2, "100000000.00"), ("bob", "BOND", "4 % bond 2031", 0, "1000000")];
 
 /// The screen's forms, of which one may have been refused.
@@ -35,14 +35,14 @@ struct PartyForms {
     token: FilledForm,
 }
 
-pub(super) async fn refuse_token(visit: Visit, token: FilledForm) -> Result<Response, HttpFailure> {
+pub(super) async fn refuse_token(visit: UiRequest, token: FilledForm) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
     Ok(visit.answer(token.status(), &render(visit.clone(), PartyForms { token, ..PartyForms::default() }).await?))
 }
 
 /// Shows the Parties screen. Query parameters refill a form when the user goes back from its review.
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let mut forms = PartyForms::default();
@@ -55,7 +55,7 @@ pub(super) async fn show(
     visit.show(move |visit| render(visit, forms.clone()).boxed()).await
 }
 
-pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
     let failure = match party_words(&visit.desk, &values) {
         Ok(words) => {
@@ -108,7 +108,7 @@ fn party_words(desk: &Desk, values: &FormValues) -> Result<Markup, HttpFailure> 
     })
 }
 
-pub(super) async fn review_asset(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn review_asset(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
     let (asset, description) = match new_asset(&values).and_then(|new| new.resolve(&visit.desk)) {
         Ok(resolved) => resolved,
@@ -140,7 +140,7 @@ pub(super) async fn review_asset(visit: Visit, values: FormValues) -> Result<Res
     Ok(review.answer(&visit, &values))
 }
 
-pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn add(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let added = async {
         let key = values.get("key").unwrap_or("desk");
         let address = (key != "desk").then(|| values.required("address").map(str::to_owned)).transpose()?;
@@ -152,14 +152,14 @@ pub(super) async fn add(visit: Visit, values: FormValues) -> Result<Response, Ht
     Ok(visit.answer(form.status(), &render(visit.clone(), PartyForms { party: form, ..PartyForms::default() }).await?))
 }
 
-pub(super) async fn add_asset(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn add_asset(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     match try_add_asset(&visit, &values).await {
         Ok(response) => Ok(response),
         Err(failure) => refuse_asset(visit, FilledForm::failed(values, failure)).await,
     }
 }
 
-async fn refuse_asset(visit: Visit, form: FilledForm) -> Result<Response, HttpFailure> {
+async fn refuse_asset(visit: UiRequest, form: FilledForm) -> Result<Response, HttpFailure> {
     Ok(visit.answer(form.status(), &render(visit.clone(), PartyForms { asset: form, ..PartyForms::default() }).await?))
 }
 
@@ -173,7 +173,7 @@ fn new_asset(values: &FormValues) -> Result<NewAsset, Problem> {
     })
 }
 
-async fn try_add_asset(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+async fn try_add_asset(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
     let (desk, new) = (&visit.desk, new_asset(values)?);
     if let (asset, Some(description)) = new.resolve(desk)?
         && !desk.engine.names().is_own(&asset.issuer)
@@ -192,12 +192,12 @@ async fn try_add_asset(visit: &Visit, values: &FormValues) -> Result<Response, H
 
 /// Returns whether to offer the example data. It is offered only on a development ledger, because ledger changes are
 /// permanent.
-pub(super) async fn offers_example(visit: &Visit) -> bool {
+pub(super) async fn offers_example(visit: &UiRequest) -> bool {
     let may = visit.may(TokenRight::Administer) && visit.may(TokenRight::Settle);
     may && with_part_timeout(visit.desk.engine.client().cluster()).await.is_ok_and(|cluster| cluster.name == "dev")
 }
 
-pub(super) async fn add_example(visit: Visit) -> Result<Redirect, HttpFailure> {
+pub(super) async fn add_example(visit: UiRequest) -> Result<Redirect, HttpFailure> {
     if !offers_example(&visit).await {
         return Err(Problem::new(
             ProblemKind::Forbidden,
@@ -206,7 +206,7 @@ pub(super) async fn add_example(visit: Visit) -> Result<Redirect, HttpFailure> {
         .into());
     }
     let (desk, by) = (&visit.desk, &visit.by);
-    for (party, symbol, name, decimals, amount) in EXAMPLE {
+    for (party, symbol, name, decimals, amount) in EXAMPLE_ASSETS {
         register_party(desk, by, NewParty { name: party.to_owned(), address: None, follow: false }).await?;
         let (issuer, name) = (party.to_owned(), Some(name.to_owned()));
         register_asset(desk, by, NewAsset { issuer, symbol: symbol.to_owned(), name, decimals: Some(decimals) })
@@ -219,7 +219,7 @@ pub(super) async fn add_example(visit: Visit) -> Result<Redirect, HttpFailure> {
     Ok(Redirect::to("/"))
 }
 
-async fn render(visit: Visit, PartyForms { party, asset, token }: PartyForms) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, PartyForms { party, asset, token }: PartyForms) -> Result<Screen, HttpFailure> {
     let (desk, may_add) = (&visit.desk, visit.may(TokenRight::Administer));
     let body = html! {
         .heading { h1 { "Parties and assets" } }
@@ -237,7 +237,7 @@ async fn render(visit: Visit, PartyForms { party, asset, token }: PartyForms) ->
     Ok(Screen::new("Parties", body).under("/parties"))
 }
 
-fn parties(visit: &Visit) -> Markup {
+fn parties(visit: &UiRequest) -> Markup {
     let (desk, book, sight) = (&visit.desk, visit.desk.engine.names().book(), visit.sight());
     let seen = || book.parties().filter(|(_, party)| sight.includes(party));
     let needs_passes = |party: &Party| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use desk_engine::{KnownSums, Sight};
+use desk_engine::{CachedBalances, Visibility};
 use futures::future::try_join_all;
 use ledger::Party;
 use maud::{Markup, html};
@@ -17,7 +17,7 @@ use crate::desk::Desk;
 const PARTIES_MAX: usize = 6;
 const ASSETS_MAX: usize = 20;
 
-pub(super) async fn positions(desk: &Arc<Desk>, sight: &Sight, chosen: Option<Party>) -> Markup {
+pub(super) async fn positions(desk: &Arc<Desk>, sight: &Visibility, chosen: Option<Party>) -> Markup {
     let chosen = chosen.filter(|party| sight.includes(party));
     let mut all: Vec<Party> =
         chosen.map_or_else(|| desk.engine.names().followed_by_name().into_values().collect(), |party| vec![party]);
@@ -41,9 +41,9 @@ async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
         );
     }
     let (assets, as_of) = match desk.engine.holdings().known_sums(party).await? {
-        KnownSums::Current(assets) => (assets, None),
-        KnownSums::AsOf(assets, time) => (assets, Some(time)),
-        KnownSums::Counting => {
+        CachedBalances::Current(assets) => (assets, None),
+        CachedBalances::AsOf(assets, time) => (assets, Some(time)),
+        CachedBalances::Counting => {
             return Ok(html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Calculating balances…" } } });
         }
     };

@@ -17,7 +17,7 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, parsed};
 
 use super::components::{counted, file_stem, missing, number, path_of, sentence, short};
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::desk::Desk;
 
 /// The proofs of a settlement's transactions, checked against the desk's trust file, or else against the keys that the ledger names.
@@ -255,7 +255,10 @@ fn file_name(record: &SettlementRecord) -> String {
     format!("{}.proof", file_stem(reference_of(record).unwrap_or_default()))
 }
 
-pub(super) async fn download(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
+pub(super) async fn download(
+    visit: UiRequest,
+    PathParameter(position): PathParameter,
+) -> Result<Response, HttpFailure> {
     let events = visit.desk.engine.reader().life_of(&visit.sight(), parsed("position", &position)?).await?;
     let file = visit.desk.engine.proofs().file(&events).await?;
     let name = file_name(events.last().expect("there is an event"));

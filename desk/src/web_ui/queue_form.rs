@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::{Caller, KeptAction, KeptRequest, KeptView};
+use desk_engine::{Caller, QueuedAction, QueuedRequest, QueuedView};
 use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters, parsed};
@@ -13,7 +13,7 @@ use super::form::{FilledForm, FormValues, suggestions};
 use super::instruct::{new_reference, when_choice};
 use super::layout::Screen;
 use super::queued::path_of;
-use super::request::{Visit, with_screen_timeout};
+use super::request::{UiRequest, with_screen_timeout};
 use super::review::{Review, with_amounts};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
@@ -35,35 +35,35 @@ pub(super) const FIELDS: &[&str] = &[
     "hold",
 ];
 /// The actions that can be queued, each with its tab label and description.
-const ACTIONS: [(KeptAction, &str, &str); 4] = [
+const ACTIONS: [(QueuedAction, &str, &str); 4] = [
     (
-        KeptAction::Trade,
+        QueuedAction::Trade,
         "Trade",
         "One firm's side of a trade. It waits until the counterparty sends the other side.",
     ),
-    (KeptAction::Swap, "Swap", "Both sides of a trade. The desk must hold both parties' keys."),
-    (KeptAction::Pay, "Payment", "A payment, or a delivery free of payment."),
-    (KeptAction::Issue, "Issue", "New supply of the party's own asset."),
+    (QueuedAction::Swap, "Swap", "Both sides of a trade. The desk must hold both parties' keys."),
+    (QueuedAction::Pay, "Payment", "A payment, or a delivery free of payment."),
+    (QueuedAction::Issue, "Issue", "New supply of the party's own asset."),
 ];
-const USUAL_PRIORITY: &str = "5";
+const DEFAULT_PRIORITY: &str = "5";
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&visit)));
-    let values = values.with("priority", values.get("priority").unwrap_or(USUAL_PRIORITY));
+    let values = values.with("priority", values.get("priority").unwrap_or(DEFAULT_PRIORITY));
     Ok(answer(&visit, &FilledForm { values, failure: None }))
 }
 
-pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let asked = with_screen_timeout(ask(&visit, &values)).await;
     Ok(asked.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure))))
 }
 
-pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn send(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let kept = async {
         let caller: Arc<dyn Caller> = visit.by.clone();
@@ -75,7 +75,7 @@ pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, H
     })
 }
 
-async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+async fn ask(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
     let request = request(values)?;
     let would = Box::pin(visit.desk.engine.day().preview(&*visit.by, &request)).await.map_err(http_failure)?;
     let words = html! {
@@ -102,14 +102,14 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
         .answer(visit, values))
 }
 
-fn request(values: &FormValues) -> Result<KeptRequest, Problem> {
+fn request(values: &FormValues) -> Result<QueuedRequest, Problem> {
     let owned = |name| values.get(name).map(str::to_owned);
     let action = ACTIONS.into_iter().find(|(action, ..)| values.get("action") == Some(action.name()));
     let (action, ..) = action.ok_or_else(|| Problem::bad_request("action", "must be trade, swap, pay or issue"))?;
     let (party, reference) = (values.required("party")?.to_owned(), values.required("reference")?.to_owned());
     let deliver = values.amount_text("deliver", "deliver_asset");
     let deliver = deliver.ok_or_else(|| Problem::bad_request("deliver", "is missing"))?;
-    Ok(KeptRequest {
+    Ok(QueuedRequest {
         counterparty: owned("counterparty"),
         receive: values.amount_text("receive", "receive_asset"),
         common_reference: owned("common_reference"),
@@ -118,12 +118,12 @@ fn request(values: &FormValues) -> Result<KeptRequest, Problem> {
         last_day: owned("last_day"),
         priority: values.get("priority").map(|text| parsed("priority", text)).transpose()?,
         hold: values.get("hold").map(|text| parsed("hold", text)).transpose()?.unwrap_or_default(),
-        ..KeptRequest::new(action, party, reference, deliver)
+        ..QueuedRequest::new(action, party, reference, deliver)
     })
 }
 
 /// Returns form values that copy an instruction's terms, without its reference and dates.
-pub(super) fn values_like(view: &KeptView) -> FormValues {
+pub(super) fn values_like(view: &QueuedView) -> FormValues {
     let mut values = FormValues::default().with("action", view.action.name()).with("party", &view.party);
     for (name, text) in [("deliver", Some(&view.deliver)), ("receive", view.receive.as_ref())] {
         if let Some((number, asset)) = text.and_then(|text| text.split_once(' ')) {
@@ -135,7 +135,7 @@ pub(super) fn values_like(view: &KeptView) -> FormValues {
 }
 
 /// Returns the parties that the user may act for and whose keys the desk holds.
-pub(super) fn actors(visit: &Visit) -> Vec<(String, String)> {
+pub(super) fn actors(visit: &UiRequest) -> Vec<(String, String)> {
     let names = visit.desk.engine.names();
     let parties = names.followed_by_name().into_iter();
     let own = parties.filter(|(_, party)| names.is_own(party) && visit.by.token.may_act_for(party).is_ok());
@@ -152,7 +152,7 @@ pub(super) fn priorities() -> Vec<(String, String)> {
 }
 
 /// Renders the optional fields for an instruction's settlement dates and trade matching.
-pub(super) fn timing_fields(visit: &Visit, form: &FilledForm, is_trade: bool) -> Markup {
+pub(super) fn timing_fields(visit: &UiRequest, form: &FilledForm, is_trade: bool) -> Markup {
     html! {
         (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", visit.desk.engine.day().time_zone())))
         (form.date("last_day", "Last day", "If empty, the instruction expires after 30 days."))
@@ -163,11 +163,11 @@ pub(super) fn timing_fields(visit: &Visit, form: &FilledForm, is_trade: bool) ->
     }
 }
 
-fn answer(visit: &Visit, form: &FilledForm) -> Response {
+fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
     let known = ACTIONS.into_iter().find(|(action, ..)| form.values.get("action") == Some(action.name()));
     let ((action, _, explained), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
     let (is_issue, has_two_legs) =
-        (action == KeptAction::Issue, matches!(action, KeptAction::Trade | KeptAction::Swap));
+        (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
     let beside_fields: Vec<&str> = FIELDS.iter().copied().filter(|name| !["action", "hold"].contains(name)).collect();
     let body = html! {
         form .card.narrow method="post" action="/instructions/review" {
@@ -191,7 +191,7 @@ fn answer(visit: &Visit, form: &FilledForm) -> Response {
                     @if has_two_legs { (form.amount("receive", "Delivers in return")) }
                     (form.field("reference", "Reference", "Your id for this instruction. A reference settles only once.", None))
                     (form.choice("priority", "Priority", &priorities()))
-                    (timing_fields(visit, form, action == KeptAction::Trade))
+                    (timing_fields(visit, form, action == QueuedAction::Trade))
                 }
                 label .check { input #hold type="checkbox" name="hold" value="true" checked[form.values.get("hold") == Some("true")]; "Start on hold" }
                 .actions { button .primary { "Queue…" } span .hint { "You can review the details before confirming." } }

@@ -3,7 +3,7 @@
 //! The reference is passed as a query parameter, because a browser would treat `..` in a path as the parent directory.
 
 use axum::response::Response;
-use desk_engine::{KeptChange, KeptName, KeptState, KeptStep, KeptView};
+use desk_engine::{QueuedChange, QueuedName, QueuedState, QueuedStep, QueuedView};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -13,7 +13,7 @@ use super::components::{sentence, written};
 use super::file_results::{amount, stamp};
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use super::review::with_amounts;
 use crate::tokens::TokenRight;
 
@@ -21,27 +21,27 @@ const NEAR_MATCHES_MAX: usize = 10;
 
 /// A button beside an instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeptButton {
+pub(super) enum QueuedButton {
     Approve,
     Release,
     Amend,
     Hold,
     Cancel,
-    KeepAgain,
+    Requeue,
 }
 
-use KeptButton::{Amend, Approve, Cancel, Hold, KeepAgain, Release};
+use QueuedButton::{Amend, Approve, Cancel, Hold, Release, Requeue};
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let name = name(&asked)?;
     visit.show(move |visit| render(visit, name.clone()).boxed()).await
 }
 
-pub(super) fn name(values: &FormValues) -> Result<KeptName, Problem> {
-    Ok(KeptName {
+pub(super) fn name(values: &FormValues) -> Result<QueuedName, Problem> {
+    Ok(QueuedName {
         reference: values.required("reference")?.to_owned(),
         party: values.get("party").map(str::to_owned),
         version: values.get("version").map(|version| parsed("version", version)).transpose()?,
@@ -49,21 +49,21 @@ pub(super) fn name(values: &FormValues) -> Result<KeptName, Problem> {
 }
 
 /// Returns the form fields that identify an instruction: its party and reference.
-pub(super) fn naming(view: &KeptView) -> FormValues {
+pub(super) fn naming(view: &QueuedView) -> FormValues {
     FormValues::default().with("party", &view.party).with("reference", &view.reference)
 }
 
-pub(super) fn path_of(view: &KeptView) -> String {
+pub(super) fn path_of(view: &QueuedView) -> String {
     format!("/instruction?{}", naming(view).query())
 }
 
-async fn render(visit: Visit, name: KeptName) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, name: QueuedName) -> Result<Screen, HttpFailure> {
     let view = visit.desk.engine.day().get(&visit.sight(), &name).await?;
     let body = html! {
         #summary data-live {
             .heading {
                 h1 { (written(&view.reference)) " " (badge(view.state)) }
-                (actions(&visit, &view, &[Approve, Release, Amend, Hold, Cancel, KeepAgain]).await)
+                (actions(&visit, &view, &[Approve, Release, Amend, Hold, Cancel, Requeue]).await)
             }
             section .card {
                 p .lead { (with_amounts(&view.understood)) "." }
@@ -89,7 +89,7 @@ async fn render(visit: Visit, name: KeptName) -> Result<Screen, HttpFailure> {
     Ok(Screen::new(&view.reference, body).under("/instructions").live(!view.state.is_final()))
 }
 
-fn facts(view: &KeptView) -> Markup {
+fn facts(view: &QueuedView) -> Markup {
     let (action, priority) = (view.action.name().to_owned(), view.priority.to_string());
     let theirs = format!("Reference of {}", view.counterparty);
     let facts = [
@@ -111,7 +111,7 @@ fn facts(view: &KeptView) -> Markup {
 }
 
 /// Describes one step of an instruction's history, expanding the JSON fields of an amendment.
-fn deed(step: &KeptStep) -> Markup {
+fn deed(step: &QueuedStep) -> Markup {
     let fields = |json| serde_json::from_str::<serde_json::Map<_, _>>(json).ok();
     let Some((deed, fields)) = step.what.split_once(": ").and_then(|(deed, json)| Some((deed, fields(json)?))) else {
         return written(&action_label(&step.what));
@@ -140,18 +140,18 @@ pub(super) fn field_words(name: &str) -> String {
     name.replace('_', " ")
 }
 
-pub(super) fn badge(state: KeptState) -> Markup {
+pub(super) fn badge(state: QueuedState) -> Markup {
     html! { span class={ "badge " (state.name()) } { (state.words()) } }
 }
 
 /// Renders the reason for an instruction's state as a sentence, without capitalising a leading name.
-pub(super) fn reason(view: &KeptView) -> Markup {
+pub(super) fn reason(view: &QueuedView) -> Markup {
     let is_plain = ["it ", "its ", "a ", "the "].iter().any(|word| view.reason.starts_with(word));
     with_amounts(&if is_plain { sentence(&view.reason) } else { format!("{}.", view.reason.trim_end_matches('.')) })
 }
 
 /// The counterparty's trades that nearly match, each with both values of the fields that differ.
-pub(super) fn near_matches(view: &KeptView, most: usize) -> Markup {
+pub(super) fn near_matches(view: &QueuedView, most: usize) -> Markup {
     html! {
         @for near in view.near_matches.iter().take(most) {
             table .near {
@@ -174,18 +174,18 @@ pub(super) fn near_matches(view: &KeptView, most: usize) -> Markup {
 }
 
 /// Returns the buttons that can move an instruction out of the given state.
-pub(super) const fn remedies(state: KeptState) -> &'static [KeptButton] {
+pub(super) const fn remedies(state: QueuedState) -> &'static [QueuedButton] {
     match state {
-        KeptState::AwaitingApproval => &[Approve, Cancel],
-        KeptState::OnHold => &[Release, Cancel],
-        KeptState::Unmatched | KeptState::LackingFunds => &[Amend, Cancel],
-        KeptState::Expired => &[KeepAgain],
-        KeptState::NotDue | KeptState::Settling | KeptState::Settled | KeptState::Cancelled => &[],
+        QueuedState::AwaitingApproval => &[Approve, Cancel],
+        QueuedState::OnHold => &[Release, Cancel],
+        QueuedState::Unmatched | QueuedState::LackingFunds => &[Amend, Cancel],
+        QueuedState::Expired => &[Requeue],
+        QueuedState::NotDue | QueuedState::Settling | QueuedState::Settled | QueuedState::Cancelled => &[],
     }
 }
 
 /// Renders only the buttons that would have an effect for this user. Each leads to a form or confirmation screen.
-pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButton]) -> Markup {
+pub(super) async fn actions(visit: &UiRequest, view: &QueuedView, buttons: &[QueuedButton]) -> Markup {
     let named = |text: &str| format!("{text} {}", client::visible_text(&view.reference));
     let link = |path: &str, values: FormValues, text: &str| {
         html! { a .button href={ (path) "?" (values.query()) } aria-label=(named(text)) { (text) "…" } }
@@ -193,20 +193,20 @@ pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButto
     let mut shown = Vec::new();
     for button in buttons.iter().filter(|_| visit.may(TokenRight::Settle)) {
         let (change, value, text) = match button {
-            Approve => (KeptChange::Approve, "approve", "Approve"),
-            Release => (KeptChange::Release, "release", "Release"),
+            Approve => (QueuedChange::Approve, "approve", "Approve"),
+            Release => (QueuedChange::Release, "release", "Release"),
             Hold if view.hold => continue,
-            Hold => (KeptChange::Hold, "hold", "Hold"),
-            Cancel => (KeptChange::Cancel, "cancel", "Cancel"),
+            Hold => (QueuedChange::Hold, "hold", "Hold"),
+            Cancel => (QueuedChange::Cancel, "cancel", "Cancel"),
             Amend => {
-                if would_change(visit, view, &KeptChange::Amend(Box::default())).await.is_some() {
+                if would_change(visit, view, &QueuedChange::Amend(Box::default())).await.is_some() {
                     shown.push(link("/instruction/amend", naming(view), "Amend"));
                 }
                 continue;
             }
-            KeepAgain => {
+            Requeue => {
                 let is_own = super::queue_form::actors(visit).iter().any(|(name, _)| *name == view.party);
-                if is_own && matches!(view.state, KeptState::Expired | KeptState::Cancelled) {
+                if is_own && matches!(view.state, QueuedState::Expired | QueuedState::Cancelled) {
                     shown.push(link("/instructions/new", super::queue_form::values_like(view), "Queue again"));
                 }
                 continue;
@@ -229,9 +229,9 @@ pub(super) async fn actions(visit: &Visit, view: &KeptView, buttons: &[KeptButto
 }
 
 /// Returns whether a change would have any effect, or `None` if it would be refused.
-async fn would_change(visit: &Visit, view: &KeptView, change: &KeptChange) -> Option<bool> {
+async fn would_change(visit: &UiRequest, view: &QueuedView, change: &QueuedChange) -> Option<bool> {
     let name =
-        KeptName { reference: view.reference.clone(), party: Some(view.party.clone()), version: Some(view.version) };
+        QueuedName { reference: view.reference.clone(), party: Some(view.party.clone()), version: Some(view.version) };
     let preview = Box::pin(visit.desk.engine.day().preview_change(&*visit.by, &name, change)).await;
     preview.ok().map(|preview| !preview.repeats)
 }

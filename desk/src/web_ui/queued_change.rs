@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use desk_engine::{Amendment, Caller, KeptAction, KeptChange, KeptName, KeptView};
+use desk_engine::{Amendment, Caller, QueuedAction, QueuedChange, QueuedName, QueuedView};
 use maud::html;
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters, parsed};
@@ -15,7 +15,7 @@ use super::form::{FilledForm, FormValues, suggestions};
 use super::layout::Screen;
 use super::queue_form::{priorities, timing_fields};
 use super::queued::{self, field_words, near_matches, path_of};
-use super::request::{Visit, with_screen_timeout};
+use super::request::{UiRequest, with_screen_timeout};
 use super::review::{Review, with_amounts};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
@@ -38,7 +38,7 @@ pub(super) const FIELDS: &[&str] = &[
 /// Shows the amendment form. Query parameters override the current values, so that going back from the review preserves
 /// edits.
 pub(super) async fn show_amendment(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let view = find(&visit, &asked).await?;
@@ -47,7 +47,7 @@ pub(super) async fn show_amendment(
     Ok(amendment_form(&visit, &view, &FilledForm { values, failure: None }))
 }
 
-pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let view = find(&visit, &values).await?;
     // Pin the version, so that the confirmation applies only to the instruction as shown.
     let values = if values.has("version") { values } else { values.with("version", &view.version.to_string()) };
@@ -55,7 +55,7 @@ pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response,
     Ok(asked.unwrap_or_else(|failure| refuse(&visit, &view, FilledForm::failed(values, failure))))
 }
 
-pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn send(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let view = find(&visit, &values).await?;
     let changed = async {
         let (caller, (name, change)): (Arc<dyn Caller>, _) = (visit.by.clone(), change(&view, &values)?);
@@ -67,13 +67,13 @@ pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, H
     })
 }
 
-async fn find(visit: &Visit, values: &FormValues) -> Result<KeptView, Problem> {
+async fn find(visit: &UiRequest, values: &FormValues) -> Result<QueuedView, Problem> {
     visit.by.token.may(TokenRight::Settle)?;
     visit.desk.engine.day().get(&visit.sight(), &queued::name(values)?).await
 }
 
 /// The fields that an amendment may change, with their present values.
-fn amendable(view: &KeptView) -> [(&'static str, String); 8] {
+fn amendable(view: &QueuedView) -> [(&'static str, String); 8] {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     [
         ("counterparty", view.counterparty.clone()),
@@ -88,17 +88,17 @@ fn amendable(view: &KeptView) -> [(&'static str, String); 8] {
 }
 
 /// Returns the changed fields, each with its old and new value. An empty new value removes the field.
-fn differences(view: &KeptView, values: &FormValues) -> Vec<(&'static str, String, String)> {
+fn differences(view: &QueuedView, values: &FormValues) -> Vec<(&'static str, String, String)> {
     let sent = amendable(view).into_iter().filter(|(name, _)| values.has(name));
     let both = sent.map(|(name, before)| (name, before, values.get(name).unwrap_or_default().to_owned()));
     both.filter(|(_, before, after)| before != after).collect()
 }
 
-fn change(view: &KeptView, values: &FormValues) -> Result<(KeptName, KeptChange), Problem> {
+fn change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, QueuedChange), Problem> {
     let differences = differences(view, values);
     let new = |name| differences.iter().find(|(field, ..)| *field == name).map(|(.., after)| after.clone());
     let change = match values.required("change")? {
-        "amend" => KeptChange::Amend(Box::new(Amendment {
+        "amend" => QueuedChange::Amend(Box::new(Amendment {
             counterparty: new("counterparty"),
             deliver: new("deliver"),
             receive: new("receive"),
@@ -111,40 +111,40 @@ fn change(view: &KeptView, values: &FormValues) -> Result<(KeptName, KeptChange)
         _ if !differences.is_empty() => {
             return Err(Problem::bad_request("change", "must be amend when new values are given"));
         }
-        "hold" => KeptChange::Hold,
-        "release" => KeptChange::Release,
-        "approve" => KeptChange::Approve,
-        "cancel" => KeptChange::Cancel,
+        "hold" => QueuedChange::Hold,
+        "release" => QueuedChange::Release,
+        "approve" => QueuedChange::Approve,
+        "cancel" => QueuedChange::Cancel,
         _ => return Err(Problem::bad_request("change", "must be hold, release, approve, amend or cancel")),
     };
     Ok((queued::name(values)?, change))
 }
 
-async fn ask(visit: &Visit, view: &KeptView, values: &FormValues) -> Result<Response, HttpFailure> {
+async fn ask(visit: &UiRequest, view: &QueuedView, values: &FormValues) -> Result<Response, HttpFailure> {
     let (name, change) = change(view, values)?;
     let would = Box::pin(visit.desk.engine.day().preview_change(&*visit.by, &name, &change)).await;
     let would = would.map_err(http_failure)?;
     let (deed, button) = match change {
-        KeptChange::Hold => ("You are about to hold ", "Put on hold"),
-        KeptChange::Release => ("You are about to release ", "Release"),
-        KeptChange::Approve => ("You are about to approve ", "Approve"),
-        KeptChange::Amend(_) => ("You are about to amend ", "Amend"),
-        KeptChange::Cancel => ("You are about to cancel ", "Cancel the instruction"),
+        QueuedChange::Hold => ("You are about to hold ", "Put on hold"),
+        QueuedChange::Release => ("You are about to release ", "Release"),
+        QueuedChange::Approve => ("You are about to approve ", "Approve"),
+        QueuedChange::Amend(_) => ("You are about to amend ", "Amend"),
+        QueuedChange::Cancel => ("You are about to cancel ", "Cancel the instruction"),
     };
     let consequence = match change {
-        KeptChange::Hold if would.repeats => {
+        QueuedChange::Hold if would.repeats => {
             "The instruction is already on hold. This renews the hold at all desks.".to_owned()
         }
         _ if would.repeats => "Nothing will change.".to_owned(),
-        KeptChange::Cancel => {
+        QueuedChange::Cancel => {
             "This is final: the instruction will never settle, unless a settlement attempt is already in flight."
                 .to_owned()
         }
-        KeptChange::Hold => {
+        QueuedChange::Hold => {
             "The instruction will not settle until it is released, unless a settlement attempt is already in flight."
                 .to_owned()
         }
-        KeptChange::Release | KeptChange::Approve | KeptChange::Amend(_) => {
+        QueuedChange::Release | QueuedChange::Approve | QueuedChange::Amend(_) => {
             format!("{} Settlement is final.", would.when)
         }
     };
@@ -166,14 +166,14 @@ async fn ask(visit: &Visit, view: &KeptView, values: &FormValues) -> Result<Resp
             }
         }
     };
-    let is_amendment = matches!(change, KeptChange::Amend(_));
+    let is_amendment = matches!(change, QueuedChange::Amend(_));
     let back = if is_amendment { format!("/instruction/amend?{}", values.whole_query()) } else { path_of(view) };
     let (consequence, back) = (&consequence, &back);
     Ok(Review { words, consequence, button, action: "/instruction", back, section: "/instructions" }
         .answer(visit, values))
 }
 
-fn refuse(visit: &Visit, view: &KeptView, form: FilledForm) -> Response {
+fn refuse(visit: &UiRequest, view: &QueuedView, form: FilledForm) -> Response {
     let is_outdated = form.values.get("version").is_some_and(|version| version != view.version.to_string());
     if form.values.get("change") == Some("amend") && form.status() == StatusCode::BAD_REQUEST && !is_outdated {
         return amendment_form(visit, view, &form);
@@ -189,8 +189,8 @@ fn refuse(visit: &Visit, view: &KeptView, form: FilledForm) -> Response {
     visit.answer(form.status(), &Screen::new(&view.reference, body).under("/instructions"))
 }
 
-fn amendment_form(visit: &Visit, view: &KeptView, form: &FilledForm) -> Response {
-    let is_trade = view.action == KeptAction::Trade;
+fn amendment_form(visit: &UiRequest, view: &QueuedView, form: &FilledForm) -> Response {
+    let is_trade = view.action == QueuedAction::Trade;
     let version = form.values.get("version").map_or_else(|| view.version.to_string(), str::to_owned);
     let body = html! {
         form .card.narrow method="post" action="/instruction/review" {
@@ -202,7 +202,7 @@ fn amendment_form(visit: &Visit, view: &KeptView, form: &FilledForm) -> Response
             }
             .two {
                 (form.field("deliver", &format!("{} delivers", view.party), "A number and an asset.", None))
-                @if view.action != KeptAction::Swap { (form.field("counterparty", "Counterparty", "", Some("parties"))) }
+                @if view.action != QueuedAction::Swap { (form.field("counterparty", "Counterparty", "", Some("parties"))) }
                 @if view.receive.is_some() { (form.field("receive", "Receives in return", "", None)) }
                 (form.choice("priority", "Priority", &priorities()))
                 (timing_fields(visit, form, is_trade))

@@ -1,7 +1,7 @@
 //! Lists of queued instructions: search results, and exceptions that need attention.
 
 use axum::response::Response;
-use desk_engine::{KeptPage, KeptSearch, KeptState, KeptView};
+use desk_engine::{QueuedPage, QueuedSearch, QueuedState, QueuedView};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -12,28 +12,28 @@ use super::file_results::amount;
 use super::form::FormValues;
 use super::layout::Screen;
 use super::queued::{self, badge, near_matches, reason};
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::tokens::TokenRight;
 
 pub(super) const PARAMETERS: &[&str] =
     &["search", "amount", "asset", "party", "state", "from", "to", "exception", "before"];
-const ROWS: usize = 30;
+const ROWS_PER_PAGE: usize = 30;
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.show(move |visit| render(visit, asked.clone()).boxed()).await
 }
 
-async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailure> {
     let found = match find(&visit, &asked).await {
         // On invalid input, show the form again with the user's values.
         Err(wrong) if wrong.kind == proto::ProblemKind::BadRequest => Err(HttpFailure::from(wrong)),
         found => Ok(found?),
     };
     // A partial screen with more results to come means that the search reached its scan limit.
-    let is_cheap = found.as_ref().is_ok_and(|page| page.next.is_none() || page.instructions.len() == ROWS);
+    let is_cheap = found.as_ref().is_ok_and(|page| page.next.is_none() || page.instructions.len() == ROWS_PER_PAGE);
     let body = html! {
         .heading {
             h1 { "Instructions" }
@@ -49,13 +49,13 @@ async fn render(visit: Visit, asked: FormValues) -> Result<Screen, HttpFailure> 
     Ok(Screen::new("Instructions", body).under("/instructions").live(is_cheap))
 }
 
-async fn find(visit: &Visit, asked: &FormValues) -> Result<KeptPage, Problem> {
+async fn find(visit: &UiRequest, asked: &FormValues) -> Result<QueuedPage, Problem> {
     let owned = |name| asked.get(name).map(str::to_owned);
     let state = |name| {
         let unknown = || Problem::bad_request("state", "must be one of the listed states");
-        KeptState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown)
+        QueuedState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown)
     };
-    let search = KeptSearch {
+    let search = QueuedSearch {
         state: asked.get("state").map(state).transpose()?,
         party: owned("party"),
         search: owned("search"),
@@ -65,13 +65,13 @@ async fn find(visit: &Visit, asked: &FormValues) -> Result<KeptPage, Problem> {
         to: owned("to"),
         before: asked.get("before").map(|before| parsed("before", before)).transpose()?,
         exception: asked.get("exception").map(|text| parsed("exception", text)).transpose()?,
-        limit: Some(ROWS),
-        ..KeptSearch::default()
+        limit: Some(ROWS_PER_PAGE),
+        ..QueuedSearch::default()
     };
     visit.desk.engine.day().list(&visit.sight(), &search).await
 }
 
-fn filters(visit: &Visit, asked: &FormValues) -> Markup {
+fn filters(visit: &UiRequest, asked: &FormValues) -> Markup {
     let (parties, sight) = (visit.desk.engine.names().followed_by_name(), visit.sight());
     let texts = [("search", "Reference contains"), ("amount", "Amount"), ("asset", "Asset")];
     html! {
@@ -83,7 +83,7 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
             }
             select name="state" aria-label="State" {
                 option value="" { "Any state" }
-                @for state in KeptState::ALL { option value=(state.name()) selected[asked.get("state") == Some(state.name())] { (state.words()) } }
+                @for state in QueuedState::ALL { option value=(state.name()) selected[asked.get("state") == Some(state.name())] { (state.words()) } }
             }
             @for (name, label) in [("from", "From"), ("to", "To")] {
                 label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
@@ -93,7 +93,7 @@ fn filters(visit: &Visit, asked: &FormValues) -> Markup {
     }
 }
 
-fn rows(page: &KeptPage, asked: &FormValues) -> Markup {
+fn rows(page: &QueuedPage, asked: &FormValues) -> Markup {
     let link = |before: &str| format!("/instructions?{}", asked.with("before", before).query());
     html! {
         @match (page.instructions.is_empty(), page.next) {
@@ -123,12 +123,12 @@ fn rows(page: &KeptPage, asked: &FormValues) -> Markup {
     }
 }
 
-fn is_plainly_settled(view: &KeptView) -> bool {
+fn is_plainly_settled(view: &QueuedView) -> bool {
     view.exception.is_none() && view.settlement.as_ref().is_some_and(|settlement| !settlement.netted)
 }
 
 /// Renders the instructions that need attention, each with its reason and available actions.
-pub(super) async fn exceptions(visit: &Visit, views: &[KeptView]) -> Markup {
+pub(super) async fn exceptions(visit: &UiRequest, views: &[QueuedView]) -> Markup {
     html! {
         ul .exceptions {
             @for view in views {
@@ -145,10 +145,10 @@ pub(super) async fn exceptions(visit: &Visit, views: &[KeptView]) -> Markup {
     }
 }
 
-fn terms(view: &KeptView) -> Markup {
+fn terms(view: &QueuedView) -> Markup {
     html! {
         span .party { (written(&view.party)) }
-        @if view.action == desk_engine::KeptAction::Issue { " issues " } @else { " delivers " } (amount(&view.deliver))
+        @if view.action == desk_engine::QueuedAction::Issue { " issues " } @else { " delivers " } (amount(&view.deliver))
         @if view.counterparty != view.party { " to " span .party { (written(&view.counterparty)) } }
         @if let Some(receive) = &view.receive { " for " (amount(receive)) }
     }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::layout::{self, Screen};
 use crate::desk::Desk;
-use crate::http::guard::{MaySee, SignedIn};
+use crate::http::guard::{BrowserSession, MaySee};
 use crate::principal::Principal;
 use crate::tokens::TokenRight;
 
@@ -26,18 +26,18 @@ const SCREEN_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long one part of a screen waits before it reports that no node is responding.
 const PART_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest pause between two updates.
-const UPDATE_PAUSE: Duration = Duration::from_millis(500);
+const UPDATE_PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The pause between updates, as a multiple of the last update's rendering time, so that an open screen takes little
 /// capacity from instructions.
 const PAUSE_FACTOR: u32 = 4;
 const UPDATE_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long an update stream stays open before the browser has to reconnect.
-const STREAM_LENGTH: Duration = Duration::from_secs(600);
+const STREAM_DURATION: Duration = Duration::from_secs(600);
 
-pub(super) type Rendering = BoxFuture<'static, Result<Screen, HttpFailure>>;
+pub(super) type RenderFuture = BoxFuture<'static, Result<Screen, HttpFailure>>;
 
 #[derive(Debug, Clone)]
-pub(super) struct Visit {
+pub(super) struct UiRequest {
     pub(super) desk: Arc<Desk>,
     pub(super) by: Arc<Principal>,
     /// The session's secret, or `None` if the request was authenticated with a bearer token.
@@ -45,24 +45,24 @@ pub(super) struct Visit {
     wants_updates: bool,
 }
 
-impl FromRequestParts<Arc<Desk>> for Visit {
+impl FromRequestParts<Arc<Desk>> for UiRequest {
     type Rejection = HttpFailure;
 
     async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
         let MaySee(by) = MaySee::from_request_parts(parts, desk).await?;
         desk.nodes.renew().await;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
-        let pass = parts.extensions.get().map(|SignedIn { pass, .. }| pass.clone());
+        let pass = parts.extensions.get().map(|BrowserSession { pass, .. }| pass.clone());
         Ok(Self { desk: Arc::clone(desk), by, pass, wants_updates })
     }
 }
 
-impl Visit {
+impl UiRequest {
     pub(super) fn may(&self, right: TokenRight) -> bool {
         self.by.token.may(right).is_ok()
     }
 
-    pub(super) fn sight(&self) -> desk_engine::Sight {
+    pub(super) fn sight(&self) -> desk_engine::Visibility {
         self.by.token.sight()
     }
 
@@ -73,7 +73,7 @@ impl Visit {
     /// Responds with the rendered screen, or with a stream of its updates if the browser requested one.
     pub(super) async fn show(
         self,
-        render: impl Fn(Self) -> Rendering + Send + Sync + 'static,
+        render: impl Fn(Self) -> RenderFuture + Send + Sync + 'static,
     ) -> Result<Response, HttpFailure> {
         if self.wants_updates {
             return Ok(self.updates(Arc::new(render)));
@@ -82,7 +82,7 @@ impl Visit {
     }
 
     /// Streams updates until the screen can no longer change, the token is revoked or the session ends.
-    fn updates(self, render: Arc<dyn Fn(Self) -> Rendering + Send + Sync>) -> Response {
+    fn updates(self, render: Arc<dyn Fn(Self) -> RenderFuture + Send + Sync>) -> Response {
         let stopping = self.desk.engine.until_stopped();
         let updates = stream::unfold(Some((String::new(), Duration::ZERO)), move |state| {
             let (visit, render) = (self.clone(), Arc::clone(&render));
@@ -98,7 +98,7 @@ impl Visit {
                     let began = Instant::now();
                     let screen = with_screen_timeout(render(visit.clone())).await;
                     let screen = screen.unwrap_or_else(|failure| layout::failure(&failure));
-                    pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE, UPDATE_PAUSE_MAX);
+                    pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
                     let markup = layout::main(&visit.desk, &visit.by.token, &screen).into_string().replace('\r', "");
                     if markup != shown {
                         let next = screen.is_live.then(|| (markup.clone(), pause));
@@ -107,7 +107,7 @@ impl Visit {
                 }
             }
         });
-        let updates = updates.take_until(sleep(STREAM_LENGTH)).take_until(stopping);
+        let updates = updates.take_until(sleep(STREAM_DURATION)).take_until(stopping);
         Sse::new(updates).keep_alive(KeepAlive::default()).into_response()
     }
 }

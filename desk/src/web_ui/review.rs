@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use super::components::number;
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 
 #[derive(Debug)]
 pub(super) struct Review<'a> {
@@ -30,7 +30,7 @@ pub(super) struct Review<'a> {
 impl Review<'_> {
     /// Renders the review screen. It has no text field and the button is not focused, so pressing Enter twice does not
     /// confirm.
-    pub(super) fn answer(&self, visit: &Visit, values: &FormValues) -> Response {
+    pub(super) fn answer(&self, visit: &UiRequest, values: &FormValues) -> Response {
         let body = html! {
             form #review .card.narrow method="post" action=(self.action) {
                 h1 { "Review and confirm" }

@@ -13,13 +13,13 @@ use rest::HttpFailure;
 use super::form::FormValues;
 use super::layout::{self, Screen};
 use crate::desk::Desk;
-use crate::http::guard::{SignedIn, requester};
-use crate::sessions::SESSION_LENGTH;
+use crate::http::guard::{BrowserSession, requester};
+use crate::sessions::SESSION_LIFETIME;
 
 /// The session that the request's cookie stands for.
-pub(super) fn signed_in(desk: &Desk, headers: &HeaderMap) -> Option<SignedIn> {
+pub(super) fn signed_in(desk: &Desk, headers: &HeaderMap) -> Option<BrowserSession> {
     let now = desk.engine.client().now();
-    passes(headers).into_iter().find_map(|pass| Some(SignedIn { token: desk.sessions.token(&pass, now)?, pass }))
+    passes(headers).into_iter().find_map(|pass| Some(BrowserSession { token: desk.sessions.token(&pass, now)?, pass }))
 }
 
 fn passes(headers: &HeaderMap) -> Vec<String> {
@@ -92,7 +92,7 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
             from.token = Some(token.name.clone());
             let (replaced, now) = (passes(&headers), desk.engine.client().now());
             let pass = desk.blocking(move |desk| Ok(desk.sessions.begin(&secret, &replaced, now)?)).await?;
-            (cookie(&headers, &pass, SESSION_LENGTH), Redirect::to(next)).into_response()
+            (cookie(&headers, &pass, SESSION_LIFETIME), Redirect::to(next)).into_response()
         }
         None => {
             let page = layout::document(&desk, None, &screen(next, Some("This desk does not recognise the token.")));
@@ -106,7 +106,7 @@ pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> 
 pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
     let headers = request.headers().clone();
     let response = (cookie(&headers, "", Duration::ZERO), Redirect::to("/")).into_response();
-    let Some(SignedIn { token, .. }) = signed_in(&desk, &headers) else { return Ok(response) };
+    let Some(BrowserSession { token, .. }) = signed_in(&desk, &headers) else { return Ok(response) };
     let (from, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
     desk.blocking(move |desk| Ok(desk.sessions.end(&passes(&headers), now)?)).await?;
     // The session has already ended, so a failed write is only logged.

@@ -9,7 +9,7 @@ use rest::{HttpFailure, QueryParameters};
 use super::components::written;
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
-use super::request::{Visit, with_screen_timeout};
+use super::request::{UiRequest, with_screen_timeout};
 use super::review::Review;
 use crate::tokens::TokenRight;
 
@@ -24,7 +24,7 @@ pub(super) const FIELDS: &[&str] = &[
     "holidays",
 ];
 /// The label and hint of each field in [`FIELDS`].
-const TEXTS: [(&str, &str); FIELDS.len()] = [
+const FIELD_LABELS: [(&str, &str); FIELDS.len()] = [
     ("Time zone", "Determines the desk's business date. For example, Europe/Zurich."),
     (
         "Approval thresholds",
@@ -53,13 +53,13 @@ const TEXTS: [(&str, &str); FIELDS.len()] = [
     ("Holidays", "No queued instruction settles on these days. One per line, such as 2027-12-25."),
 ];
 /// Separates a name from its value. Names can contain neither this character nor the group separator.
-const VALUE_SIGN: char = '=';
-const GROUP_SIGN: char = ';';
+const VALUE_SEPARATOR: char = '=';
+const GROUP_SEPARATOR: char = ';';
 
 /// Shows the settings form. Query parameters override the current values, so that going back from the review preserves
 /// edits.
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
@@ -69,13 +69,13 @@ pub(super) async fn show(
     Ok(answer(&visit, &FilledForm { values, failure: None }))
 }
 
-pub(super) async fn review(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
     let asked = with_screen_timeout(ask(&visit, &values)).await;
     Ok(asked.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure))))
 }
 
-pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn send(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Administer)?;
     let changed = async {
         let change = change(&values)?;
@@ -88,11 +88,11 @@ pub(super) async fn send(visit: Visit, values: FormValues) -> Result<Response, H
     })
 }
 
-async fn present(visit: &Visit) -> Result<[Vec<String>; FIELDS.len()], HttpFailure> {
+async fn present(visit: &UiRequest) -> Result<[Vec<String>; FIELDS.len()], HttpFailure> {
     Ok(lines(visit.desk.engine.day().settings(&visit.sight()).await?))
 }
 
-async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure> {
+async fn ask(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
     let after = lines(Box::pin(visit.desk.engine.day().change_settings(&change(values)?, true)).await?);
     let before = present(visit).await?;
     let list = |lines: &[String]| html! { @for line in lines { p { (written(line)) } } @if lines.is_empty() { span .hint { "none" } } };
@@ -102,7 +102,7 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
             table .near {
                 thead { tr { th { "Setting" } th { "Current" } th { "New" } } }
                 tbody {
-                    @for ((title, _), (before, after)) in TEXTS.iter().zip(before.iter().zip(&after)) {
+                    @for ((title, _), (before, after)) in FIELD_LABELS.iter().zip(before.iter().zip(&after)) {
                         @if before != after { tr { th scope="row" { (title) } td { (list(before)) } td { (list(after)) } } }
                     }
                 }
@@ -124,17 +124,17 @@ async fn ask(visit: &Visit, values: &FormValues) -> Result<Response, HttpFailure
 
 /// Formats each setting as lines of text, in the order of [`FIELDS`].
 fn lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
-    let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SIGN} {amount}");
+    let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SEPARATOR} {amount}");
     [
         settings.time_zone.into_iter().collect(),
         settings.approval_above.unwrap_or_default(),
         settings.tolerances.into_iter().flatten().map(tolerance).collect(),
-        settings.netting_groups.into_iter().flatten().map(|group| group.join(&format!("{GROUP_SIGN} "))).collect(),
+        settings.netting_groups.into_iter().flatten().map(|group| group.join(&format!("{GROUP_SEPARATOR} "))).collect(),
         settings
             .netting_rates
             .into_iter()
             .flatten()
-            .map(|it| format!("{} {VALUE_SIGN} {}", it.asset, it.rate))
+            .map(|it| format!("{} {VALUE_SEPARATOR} {}", it.asset, it.rate))
             .collect(),
         settings.daily_approval_above.unwrap_or_default(),
         settings.closed_weekdays.unwrap_or_default(),
@@ -148,11 +148,11 @@ fn change(values: &FormValues) -> Result<DaySettings, Problem> {
         text.split(sign).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     };
     let lines = |name| values.has(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
-    let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SIGN)) {
+    let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SEPARATOR)) {
         Ok([party, amount]) => Ok(CashTolerance { party, amount }),
         Err(_) => Err(Problem::bad_request("tolerances", format!("{line:?} must have the form PARTY = AMOUNT"))),
     };
-    let rate = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SIGN)) {
+    let rate = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SEPARATOR)) {
         Ok([asset, rate]) => Ok(NettingRate { asset, rate }),
         Err(_) => Err(Problem::bad_request("netting_rates", format!("{line:?} must have the form ASSET = NUMBER"))),
     };
@@ -164,16 +164,17 @@ fn change(values: &FormValues) -> Result<DaySettings, Problem> {
         time_zone: values.has("time_zone").then(|| values.required("time_zone").map(str::to_owned)).transpose()?,
         approval_above: lines("approval_above"),
         tolerances: lines("tolerances").map(|lines| lines.iter().map(tolerance).collect()).transpose()?,
-        netting_groups: lines("netting_groups").map(|lines| lines.iter().map(|line| items(line, GROUP_SIGN)).collect()),
+        netting_groups: lines("netting_groups")
+            .map(|lines| lines.iter().map(|line| items(line, GROUP_SEPARATOR)).collect()),
     })
 }
 
-fn answer(visit: &Visit, form: &FilledForm) -> Response {
+fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
     let body = html! {
         form .card.narrow method="post" action="/settings/review" {
             h1 { "Settings" }
             (form.failure_besides(FIELDS))
-            @for (name, (title, hint)) in FIELDS.iter().zip(TEXTS) {
+            @for (name, (title, hint)) in FIELDS.iter().zip(FIELD_LABELS) {
                 @if *name == "time_zone" { (form.field(name, title, hint, None)) } @else { (form.lines(name, title, hint)) }
             }
             .actions { button .primary { "Save…" } span .hint { "You can review the changes before confirming." } }

@@ -12,20 +12,20 @@ use super::form::{FilledForm, FormValues};
 use super::instruct::{ask, carry_out};
 use super::layout::Screen;
 use super::proof::CheckedProofs;
-use super::request::{Visit, with_part_timeout, with_screen_timeout};
+use super::request::{UiRequest, with_part_timeout, with_screen_timeout};
 use super::timeline::life;
 use crate::desk::Desk;
 use crate::tokens::TokenRight;
 
 const LEGS_MAX: usize = 256;
 
-pub(super) async fn show(visit: Visit, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
+pub(super) async fn show(visit: UiRequest, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
     let position = parsed("position", &position)?;
     visit.show(move |visit| render(visit, position, FilledForm::default()).boxed()).await
 }
 
 pub(super) async fn review(
-    visit: Visit,
+    visit: UiRequest,
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
@@ -38,7 +38,7 @@ pub(super) async fn review(
 
 /// Accepts, rejects or withdraws a proposal, as the form specifies.
 pub(super) async fn answer(
-    visit: Visit,
+    visit: UiRequest,
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
@@ -54,7 +54,7 @@ fn sent(values: &FormValues) -> FormValues {
 }
 
 async fn refuse(
-    visit: Visit,
+    visit: UiRequest,
     position: &str,
     values: FormValues,
     failure: HttpFailure,
@@ -67,7 +67,7 @@ async fn refuse(
     Ok(visit.answer(form.status(), &screen.live(false)))
 }
 
-async fn render(visit: Visit, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
     let (desk, events) = (&visit.desk, visit.desk.engine.reader().life_of(&visit.sight(), position).await?);
     let record = events.last().expect("there is an event");
     let proofs = with_part_timeout(CheckedProofs::of(desk, &events)).await;
@@ -106,7 +106,7 @@ fn facts(desk: &Desk, record: &SettlementRecord) -> Markup {
 }
 
 /// Renders a form to accept, reject or withdraw the proposal for each party that the user may act for.
-fn answers(visit: &Visit, record: &SettlementRecord, sent: &FormValues) -> Markup {
+fn answers(visit: &UiRequest, record: &SettlementRecord, sent: &FormValues) -> Markup {
     let desk = &visit.desk;
     let has_locked = |party: &Party| record.allocations.iter().any(|(_, locked)| locked.payer == *party);
     let mut parties: Vec<_> = desk.engine.names().followed_by_name().into_iter().collect();

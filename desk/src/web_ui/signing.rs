@@ -11,16 +11,19 @@ use rest::HttpFailure;
 use super::components::{party_markup, path_of, problem};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::http::signing::submit_signed;
 use crate::tokens::TokenRight;
 
-pub(super) async fn ask(visit: &Visit, prepared: &Prepared) -> Result<Response, HttpFailure> {
+pub(super) async fn ask(visit: &UiRequest, prepared: &Prepared) -> Result<Response, HttpFailure> {
     signing_form(visit, prepared, &visit.desk.engine.presenter().warnings_of(prepared.body()).await).await
 }
 
 /// Asks for the signature of an instruction, or of the first merge that it needs.
-pub(super) async fn ask_instruction(visit: &Visit, prepared: &PreparedInstruction) -> Result<Response, HttpFailure> {
+pub(super) async fn ask_instruction(
+    visit: &UiRequest,
+    prepared: &PreparedInstruction,
+) -> Result<Response, HttpFailure> {
     let Some(merge) = prepared.merges.first() else { return ask(visit, &prepared.transaction).await };
     let warning = format!(
         "This transaction does not settle your instruction. The party's positions must be merged first (merges \
@@ -30,7 +33,7 @@ pub(super) async fn ask_instruction(visit: &Visit, prepared: &PreparedInstructio
     signing_form(visit, merge, &[warning]).await
 }
 
-async fn signing_form(visit: &Visit, prepared: &Prepared, warnings: &[String]) -> Result<Response, HttpFailure> {
+async fn signing_form(visit: &UiRequest, prepared: &Prepared, warnings: &[String]) -> Result<Response, HttpFailure> {
     let (desk, body) = (&visit.desk, prepared.body());
     let (message, policy) = desk.engine.signing().message_of(prepared).await?;
     let message = hex::encode(message);
@@ -87,7 +90,7 @@ fn policy_signatures(values: &FormValues) -> Vec<PolicySignature> {
     (0..KEYS_MAX).filter_map(signature).collect()
 }
 
-pub(super) async fn submit(visit: Visit, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn submit(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     visit.by.token.may(TokenRight::Settle)?;
     let signatures: Vec<&str> = (0..).map_while(|index| values.get(&format!("signature-{index}"))).collect();
     let (body, by_policy) = (values.required("body")?, policy_signatures(&values));

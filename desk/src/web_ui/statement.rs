@@ -12,16 +12,16 @@ use rest::{HttpFailure, QueryParameters};
 use super::components::{asset_markup, counted, number, party_markup, short, written};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
-use super::request::Visit;
+use super::request::UiRequest;
 use crate::desk::Desk;
 use crate::period::{date_text, period_end, period_start};
-use crate::statements::{NamedStatement, StatementFormat};
+use crate::statements::{StatementFormat, StatementReport};
 
 pub(super) const PARAMETERS: &[&str] = &["party", "from", "to"];
 pub(super) const DOWNLOAD_PARAMETERS: &[&str] = &["party", "from", "to", "format"];
 
 /// The approximate number of movements per screen. Movements in the same millisecond are never split across screens.
-const ROWS: usize = 500;
+const ROWS_PER_PAGE: usize = 500;
 /// The maximum number of assets per screen, since anyone can send a party new assets.
 const ASSETS_MAX: usize = 50;
 const FORMATS: [(&str, &str, StatementFormat); 4] = [
@@ -32,14 +32,14 @@ const FORMATS: [(&str, &str, StatementFormat); 4] = [
 ];
 
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     visit.show(move |visit| render(visit, asked.clone()).boxed()).await
 }
 
 pub(super) async fn download(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     let format = FORMATS.into_iter().find(|(name, ..)| asked.get("format") == Some(name));
@@ -49,10 +49,10 @@ pub(super) async fn download(
         StatementRequest { party, to, .. } if format == StatementFormat::Holdings => StatementRequest::at(party, to),
         request => request,
     };
-    NamedStatement::make(&visit.desk, &visit.sight(), request).await?.answer(&visit.desk, format, None).await
+    StatementReport::make(&visit.desk, &visit.sight(), request).await?.answer(&visit.desk, format, None).await
 }
 
-fn request(visit: &Visit, asked: &FormValues) -> Result<StatementRequest, Problem> {
+fn request(visit: &UiRequest, asked: &FormValues) -> Result<StatementRequest, Problem> {
     let desk = &visit.desk;
     let party = desk.engine.names().party("party", asked.required("party")?)?;
     // Forms percent-encode `+`, so a space here separates the date from the time and is not an offset's sign.
@@ -62,7 +62,7 @@ fn request(visit: &Visit, asked: &FormValues) -> Result<StatementRequest, Proble
     Ok(StatementRequest { skip_gaps: true, ..StatementRequest::between(party, from, to) })
 }
 
-async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest, mut asked: FormValues) -> Result<Screen, HttpFailure> {
     let (desk, sight) = (&visit.desk, visit.sight());
     let followed = desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| sight.includes(party));
     let parties: Vec<(String, String)> = followed.map(|(name, _)| (name.clone(), name)).collect();
@@ -81,7 +81,8 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
         visit.by.token.may_see(&party)?;
     }
     let made = async {
-        NamedStatement::make(desk, &sight, StatementRequest { limit: Some(ROWS), ..request(&visit, &asked)? }).await
+        StatementReport::make(desk, &sight, StatementRequest { limit: Some(ROWS_PER_PAGE), ..request(&visit, &asked)? })
+            .await
     };
     let (made, form) = match made.await {
         Ok(made) => (Some(made), FilledForm { values: asked.clone(), failure: None }),
@@ -110,7 +111,7 @@ async fn render(visit: Visit, mut asked: FormValues) -> Result<Screen, HttpFailu
     Ok(Screen::new("Statement", body).under("/statements"))
 }
 
-fn statement(desk: &Desk, made: &NamedStatement, asked: &FormValues) -> Markup {
+fn statement(desk: &Desk, made: &StatementReport, asked: &FormValues) -> Markup {
     let (statement, mut lines) = (&made.statement, made.by_asset());
     let (head, signatures) = (&statement.head.head, statement.head.signatures.len());
     html! {
@@ -133,7 +134,7 @@ fn statement(desk: &Desk, made: &NamedStatement, asked: &FormValues) -> Markup {
 
 fn account(
     desk: &Desk,
-    made: &NamedStatement,
+    made: &StatementReport,
     asset: &AssetType,
     lines: &[(&Posting, &Movement, MinorUnits)],
 ) -> Markup {

@@ -1,7 +1,7 @@
 //! The Today screen, which shows the items that need attention and the day's totals.
 
 use axum::response::Response;
-use desk_engine::{DaySums, KeptSearch, KeptState, SettlementFilter, SettlementStatus, StateSum};
+use desk_engine::{DaySums, QueuedSearch, QueuedState, SettlementFilter, SettlementStatus, StateSum};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
@@ -11,28 +11,28 @@ use super::components::{counted, missing, number};
 use super::file_results::amount;
 use super::form::FormValues;
 use super::layout::Screen;
-use super::request::{Visit, with_part_timeout};
+use super::request::{UiRequest, with_part_timeout};
 use super::{blotter, failures, queued_list};
 use crate::tokens::TokenRight;
 
 /// The number of instructions or settlements shown in each list.
-const ROWS: usize = 3;
+const ROWS_PER_LIST: usize = 3;
 const ASSETS_MAX: usize = 8;
 /// The width of the stacked bar of instruction states, in SVG user units.
 const BAR_WIDTH: u64 = 1_000;
 /// The minimum width of a bar segment, so that one instruction among thousands is still visible.
-const PART_WIDTH_MIN: u64 = 12;
-const NEED_A_PERSON: [(KeptState, &str); 5] = [
-    (KeptState::AwaitingApproval, "Awaiting approval"),
-    (KeptState::OnHold, "On hold"),
-    (KeptState::Unmatched, "Unmatched"),
-    (KeptState::LackingFunds, "Lacking funds"),
-    (KeptState::Expired, "Expired today"),
+const SEGMENT_WIDTH_MIN: u64 = 12;
+const STATES_NEEDING_ATTENTION: [(QueuedState, &str); 5] = [
+    (QueuedState::AwaitingApproval, "Awaiting approval"),
+    (QueuedState::OnHold, "On hold"),
+    (QueuedState::Unmatched, "Unmatched"),
+    (QueuedState::LackingFunds, "Lacking funds"),
+    (QueuedState::Expired, "Expired today"),
 ];
 
 /// Shows the Today screen. A request with query parameters shows the blotter, which used to be served at this path.
 pub(super) async fn show(
-    visit: Visit,
+    visit: UiRequest,
     QueryParameters(asked): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     match asked.all().count() {
@@ -41,15 +41,17 @@ pub(super) async fn show(
     }
 }
 
-async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
+async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
     let (desk, sight) = (&visit.desk, visit.sight());
     let day = with_part_timeout(desk.engine.day().sums(&sight)).await;
     let all = desk.engine.lookup().filter(&sight, None, None, None)?;
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..all.clone() };
-    let (open, latest) =
-        (blotter::newest(desk, open, None, ROWS).await?, blotter::newest(desk, all, None, ROWS).await?);
+    let (open, latest) = (
+        blotter::newest(desk, open, None, ROWS_PER_LIST).await?,
+        blotter::newest(desk, all, None, ROWS_PER_LIST).await?,
+    );
     let mut exceptions = Vec::from_iter(settled_despite_stop(&visit).await);
-    for (state, title) in NEED_A_PERSON {
+    for (state, title) in STATES_NEEDING_ATTENTION {
         if let Ok(count @ 1..) = day.as_ref().map(|day| count_of(day, state)) {
             exceptions.push(waiting(&visit, state, title, count).await?);
         }
@@ -94,8 +96,8 @@ async fn render(visit: Visit) -> Result<Screen, HttpFailure> {
     Ok(Screen::new("Today", body).under("/").live(true))
 }
 
-async fn settled_despite_stop(visit: &Visit) -> Option<Markup> {
-    let search = KeptSearch { exception: Some(true), limit: Some(ROWS), ..KeptSearch::default() };
+async fn settled_despite_stop(visit: &UiRequest) -> Option<Markup> {
+    let search = QueuedSearch { exception: Some(true), limit: Some(ROWS_PER_LIST), ..QueuedSearch::default() };
     let page = with_part_timeout(visit.desk.engine.day().list(&visit.sight(), &search))
         .await
         .ok()
@@ -108,13 +110,13 @@ async fn settled_despite_stop(visit: &Visit) -> Option<Markup> {
     })
 }
 
-fn count_of(day: &DaySums, state: KeptState) -> u64 {
+fn count_of(day: &DaySums, state: QueuedState) -> u64 {
     day.states.iter().find(|sum| sum.state == state).map_or(0, |sum| sum.instructions)
 }
 
-async fn waiting(visit: &Visit, state: KeptState, title: &str, count: u64) -> Result<Markup, Problem> {
-    let limit = Some(usize::try_from(count).map_or(ROWS, |count| count.min(ROWS)));
-    let search = KeptSearch { state: Some(state), limit, is_of_today: true, ..KeptSearch::default() };
+async fn waiting(visit: &UiRequest, state: QueuedState, title: &str, count: u64) -> Result<Markup, Problem> {
+    let limit = Some(usize::try_from(count).map_or(ROWS_PER_LIST, |count| count.min(ROWS_PER_LIST)));
+    let search = QueuedSearch { state: Some(state), limit, is_of_today: true, ..QueuedSearch::default() };
     let page = visit.desk.engine.day().list(&visit.sight(), &search).await?;
     Ok(html! {
         section .card id=(state.name()) {
@@ -127,19 +129,19 @@ async fn waiting(visit: &Visit, state: KeptState, title: &str, count: u64) -> Re
     })
 }
 
-fn sums(visit: &Visit, day: &DaySums) -> Markup {
+fn sums(visit: &UiRequest, day: &DaySums) -> Markup {
     let total: u64 = day.states.iter().map(|sum| sum.instructions).sum();
     let matched: u64 = day.states.iter().map(|sum| sum.matched).sum();
     let mut states: Vec<&StateSum> = day.states.iter().filter(|sum| sum.instructions > 0).collect();
-    states.sort_by_key(|sum| sum.state != KeptState::Settled);
-    let settled = states.first().filter(|sum| sum.state == KeptState::Settled);
+    states.sort_by_key(|sum| sum.state != QueuedState::Settled);
+    let settled = states.first().filter(|sum| sum.state == QueuedState::Settled);
     html! {
         @if total == 0 {
             p .hint { "There are no open instructions, and none closed today. A queued instruction settles once it is due, \
                 matched and funded." }
             @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Queue an instruction" } }
         } @else {
-            p .figure { (number(count_of(day, KeptState::Settled))) span { " of " (number(total)) " settled today" } }
+            p .figure { (number(count_of(day, QueuedState::Settled))) span { " of " (number(total)) " settled today" } }
             (bar(&states, day.netted.instructions, total))
             ul .states {
                 @for sum in &states {
@@ -147,7 +149,7 @@ fn sums(visit: &Visit, day: &DaySums) -> Markup {
                         a href={ "/instructions?state=" (sum.state.name()) } { span class={ "dot " (sum.state.name()) } {} (sum.state.words()) }
                         (number(sum.instructions))
                     }
-                    @if sum.state == KeptState::Settled && day.netted.instructions > 0 {
+                    @if sum.state == QueuedState::Settled && day.netted.instructions > 0 {
                         li .part { span { span .dot.netted {} "of which netted" } (number(day.netted.instructions)) }
                     }
                 }
@@ -155,7 +157,7 @@ fn sums(visit: &Visit, day: &DaySums) -> Markup {
             p #matched .hint { (counted(matched, "trade side has", "trade sides have")) " matched." }
             @if let Some(settled) = settled { (amounts("delivered", "Delivered", settled)) }
             @if day.netted.instructions > 0 { (amounts("netted", "Settled by netting", &day.netted)) }
-            @if let Some(lacking) = states.iter().find(|sum| sum.state == KeptState::LackingFunds) {
+            @if let Some(lacking) = states.iter().find(|sum| sum.state == QueuedState::LackingFunds) {
                 (amounts("stuck", "Waiting for funds", lacking))
             }
         }
@@ -177,12 +179,12 @@ fn amounts(id: &str, title: &str, sum: &StateSum) -> Markup {
 /// Draws a stacked bar with one segment per instruction state. The list below the bar gives the same figures as text.
 fn bar(states: &[&StateSum], netted: u64, total: u64) -> Markup {
     let parts = states.iter().flat_map(|sum| {
-        let netted = if sum.state == KeptState::Settled { netted } else { 0 };
+        let netted = if sum.state == QueuedState::Settled { netted } else { 0 };
         [(sum.state.name(), sum.instructions.saturating_sub(netted)), ("netted", netted)]
     });
     let (mut end, mut placed) = (0, Vec::new());
     for (class, count) in parts.filter(|(_, count)| *count > 0) {
-        let width = (count * BAR_WIDTH / total).max(PART_WIDTH_MIN);
+        let width = (count * BAR_WIDTH / total).max(SEGMENT_WIDTH_MIN);
         placed.push((class, end, width));
         end += width;
     }

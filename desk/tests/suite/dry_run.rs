@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, answer, changed, pay, propose, texts, with_desk};
 
-const DRY: &str = "settlements?dry_run=true";
+const DRY_RUN_PATH: &str = "settlements?dry_run=true";
 
 async fn lines(desk: &TestDesk, path: &str, instructions: &Value) -> Value {
     let lines: String = instructions.as_array().unwrap().iter().map(|line| format!("{line}\n")).collect();
@@ -77,9 +77,9 @@ fn a_dry_run_of_many_foretells_their_results() {
         .into_iter()
         .unzip();
         let (many, size) = (Value::from(many), ledger.size());
-        let foretold = desk.post(DRY, many.clone()).await;
+        let foretold = desk.post(DRY_RUN_PATH, many.clone()).await;
         assert_eq!(texts(&foretold, "/problem/name"), expected);
-        assert_eq!(lines(&desk, DRY, &many).await, foretold);
+        assert_eq!(lines(&desk, DRY_RUN_PATH, &many).await, foretold);
         let results = foretold.as_array().unwrap();
         assert!(results.iter().all(|result| result["dry_run"] == true && result.get("settlement").is_none()));
         let repeats = results.iter().filter(|result| result["would"]["repeats"] == true);
@@ -95,8 +95,9 @@ fn a_dry_run_of_many_foretells_their_results() {
 fn a_dry_run_counts_the_funds_of_earlier_instructions_and_the_limits_of_its_token() {
     with_desk(async |desk, _, _| {
         let issue = json!({ "action": "issue", "reference": "I", "party": "alice", "deliver": "500 USD" });
-        let results =
-            desk.post(DRY, json!([pay("A", "600 USD"), pay("B", "600 USD"), issue, pay("B", "600 USD")])).await;
+        let results = desk
+            .post(DRY_RUN_PATH, json!([pay("A", "600 USD"), pay("B", "600 USD"), issue, pay("B", "600 USD")]))
+            .await;
         assert_eq!(results[1]["problem"]["detail"], "the party must deliver 600.00 USD, but has 400.00 USD available");
         assert_eq!(
             texts(&results, "/would/warnings/0").iter().map(String::is_empty).collect::<Vec<_>>(),
@@ -104,7 +105,7 @@ fn a_dry_run_counts_the_funds_of_earlier_instructions_and_the_limits_of_its_toke
         );
         let token = json!({ "name": "t", "rights": ["settle"], "parties": ["alice"], "limits": ["5.00 USD"] });
         let limited = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
-        let results = limited.post(DRY, json!([pay("A", "5 USD"), pay("B", "6 USD"), accept("T")])).await;
+        let results = limited.post(DRY_RUN_PATH, json!([pay("A", "5 USD"), pay("B", "6 USD"), accept("T")])).await;
         assert_eq!(texts(&results, "/problem/name"), ["", "Forbidden", "Forbidden"]);
     });
 }
@@ -115,17 +116,20 @@ fn a_dry_run_leaves_no_trace_that_a_real_request_would_meet() {
         let keyed = async |path| {
             answer(desk.send("POST", path, &[("idempotency-key", "k")], pay("P", "1 USD").to_string()).await).await
         };
-        assert_eq!(keyed(DRY).await["repeats"], false);
+        assert_eq!(keyed(DRY_RUN_PATH).await["repeats"], false);
         assert_eq!(keyed("settlements").await["status"], "settled");
-        assert_eq!(keyed(DRY).await["repeats"], true);
+        assert_eq!(keyed(DRY_RUN_PATH).await["repeats"], true);
 
         let issue = json!({ "action": "issue", "reference": "E", "party": "bob", "deliver": "100 EUR@bob" });
-        desk.post_ok(DRY, issue.clone()).await;
+        desk.post_ok(DRY_RUN_PATH, issue.clone()).await;
         let file = "action,reference,party,deliver\nissue,E,bob,100 EUR@bob\n";
         let checked = desk.send("POST", "files?dry_run", &[("accept", "application/x-ndjson")], file).await;
         assert_eq!(answer(checked).await["status"], "understood");
         desk.post_ok("assets", json!({ "issuer": "bob", "symbol": "EUR", "name": "euro", "decimals": 2 })).await;
-        assert_eq!(desk.post(DRY, issue.clone()).await["understood"], "bob would issue: bob issues 100.00 EUR to bob");
+        assert_eq!(
+            desk.post(DRY_RUN_PATH, issue.clone()).await["understood"],
+            "bob would issue: bob issues 100.00 EUR to bob"
+        );
         assert_eq!(desk.settle(issue).await["legs"][0]["amount"], "100.00 EUR");
     });
 }

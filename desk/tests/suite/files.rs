@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::testkit::LocalLedger;
-use desk::{DeskOptions, KeyFolder};
+use desk::{DeskOptions, KeyDirectory};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ pub(crate) async fn firm(ledger: &LocalLedger, folder: &Path, party: &str) -> Te
     let (keys, file) = (folder.join(format!("{party}-keys")), format!("{party}.key"));
     std::fs::create_dir_all(&keys).unwrap();
     std::fs::copy(folder.join("keys").join(&file), keys.join(file)).unwrap();
-    TestDesk::with(ledger, DeskOptions { keys: Arc::new(KeyFolder(keys)), ..options(folder, party) }).await.unwrap()
+    TestDesk::with(ledger, DeskOptions { keys: Arc::new(KeyDirectory(keys)), ..options(folder, party) }).await.unwrap()
 }
 
 /// Builds one firm's trade file, in which each trade buys or sells one bond.

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
 use client::testkit::{LocalLedger, LocalNode};
-use desk::{Desk, DeskFault, DeskOptions, KeyFolder, StrategyChoice};
+use desk::{Desk, DeskFault, DeskOptions, KeyDirectory, StrategyChoice};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tower::ServiceExt;
@@ -26,7 +26,7 @@ pub(crate) fn run_process<T>(work: impl Future<Output = T>) -> T {
 pub(crate) fn options(folder: &Path, name: &str) -> DeskOptions {
     DeskOptions {
         data_dir: folder.join(name),
-        keys: Arc::new(KeyFolder(folder.join("keys"))),
+        keys: Arc::new(KeyDirectory(folder.join("keys"))),
         address_book: folder.join("address-book.toml"),
         token_file: folder.join("admin.token"),
         strategies: StrategyChoice { usual: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },

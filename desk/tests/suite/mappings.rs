@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::fixture::{TestDesk, answer, texts, with_desk};
 use crate::web_ui::{cookie, visit};
 
-const WITH_FEE: &str = "Ref;Account;To;Amount;Fee;Note\nP-1;alice;bob;1,500 USD;0,500;rent\n";
+const FILE_WITH_FEE: &str = "Ref;Account;To;Amount;Fee;Note\nP-1;alice;bob;1,500 USD;0,500;rent\n";
 const JSON_LINES: [(&str, &str); 1] = [("accept", "application/x-ndjson")];
 
 /// Submits a file and returns its first line report, or the error if the file is refused.
@@ -22,30 +22,30 @@ async fn first(desk: &TestDesk, query: &str, file: &[u8]) -> Value {
 #[test]
 fn a_firm_answers_once() {
     with_desk(async |desk, _, folder| {
-        let asked = first(&desk, "", WITH_FEE.as_bytes()).await;
+        let asked = first(&desk, "", FILE_WITH_FEE.as_bytes()).await;
         assert_eq!(texts(&asked["violations"], "/field"), ["decimal_mark", "columns"]);
         assert!(asked["detail"].as_str().unwrap().contains("Not read: Account | Fee | Note"), "{asked}");
         let answers = "decimal_mark=comma&columns=fee:added_amount&dry_run&save_mapping=Bank";
         let token = desk.post_ok("tokens", json!({ "name": "t", "rights": ["settle"] })).await;
         let trader = desk.as_token(&token["secret"]);
-        assert_eq!(first(&trader, answers, WITH_FEE.as_bytes()).await["code"], 320);
-        assert_eq!(first(&desk, answers, WITH_FEE.as_bytes()).await["status"], "understood");
+        assert_eq!(first(&trader, answers, FILE_WITH_FEE.as_bytes()).await["code"], 320);
+        assert_eq!(first(&desk, answers, FILE_WITH_FEE.as_bytes()).await["status"], "understood");
         assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
 
-        let settled = first(&trader, "", WITH_FEE.as_bytes()).await;
+        let settled = first(&trader, "", FILE_WITH_FEE.as_bytes()).await;
         assert_eq!((&settled["status"], &settled["columns"]["mapping"]), (&json!("settled"), &json!("bank")));
         assert_eq!(settled["columns"]["read"][3], json!({ "heading": "Fee", "meaning": "added_amount" }));
         assert_eq!(settled["columns"]["not_read"], json!(["Account", "Note"]));
         assert_eq!(desk.free("alice").await, ["998.00 USD"]);
-        let csv = desk.send("POST", "files?party=alice", &[], WITH_FEE.to_owned()).await;
+        let csv = desk.send("POST", "files?party=alice", &[], FILE_WITH_FEE.to_owned()).await;
         let csv = csv.into_body().collect().await.unwrap().to_bytes();
         assert!(
             String::from_utf8_lossy(&csv).contains("Fee as added_amount. Not read: Account | Note. Mapping: bank.")
         );
         assert_eq!(first(&desk, "", &csv).await["status"], "settled");
 
-        assert_eq!(first(&desk, "mapping=none", WITH_FEE.as_bytes()).await["code"], 431);
-        assert_eq!(first(&desk, "mapping=other", WITH_FEE.as_bytes()).await["code"], 307);
+        assert_eq!(first(&desk, "mapping=none", FILE_WITH_FEE.as_bytes()).await["code"], 431);
+        assert_eq!(first(&desk, "mapping=other", FILE_WITH_FEE.as_bytes()).await["code"], 307);
         assert_eq!(first(&desk, "mapping=bank", b"ref,to,amount\nP-2,bob,1 USD").await["code"], 430);
         let logs = std::fs::read_dir(folder.join("first/access")).unwrap();
         let log: String = logs.map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap()).collect();
@@ -65,7 +65,10 @@ fn mappings_are_kept_in_a_file_that_people_may_edit() {
         assert_eq!(desk.post_ok("mappings", bank.clone()).await, bank);
         assert_eq!(desk.get("mappings/BANK").await, bank);
         assert_eq!(texts(&desk.get("mappings").await, "/name"), ["bank", "custody"]);
-        assert_eq!(first(&desk, "mapping=bank", WITH_FEE.as_bytes()).await["understood"], "alice pays 1.50 USD to bob");
+        assert_eq!(
+            first(&desk, "mapping=bank", FILE_WITH_FEE.as_bytes()).await["understood"],
+            "alice pays 1.50 USD to bob"
+        );
         for wrong in [
             json!({ "name": "../x" }),
             json!({ "name": "x", "columns": { "Fee": "fee" } }),
@@ -83,7 +86,7 @@ fn mappings_are_kept_in_a_file_that_people_may_edit() {
         let kept = std::fs::read_to_string(&path).unwrap();
         assert_eq!(kept.trim(), "# of the custodian\n[custody]\ndate_order = \"dmy\" # as in London");
         std::fs::write(&path, "[custody]\ndate_ordr = \"dmy\"\n").unwrap();
-        assert!(first(&desk, "", WITH_FEE.as_bytes()).await["detail"].as_str().unwrap().contains("date_ordr"));
+        assert!(first(&desk, "", FILE_WITH_FEE.as_bytes()).await["detail"].as_str().unwrap().contains("date_ordr"));
     });
 }
 

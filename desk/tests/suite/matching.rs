@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::testkit::LocalLedger;
-use desk::{DeskOptions, KeyFolder};
+use desk::{DeskOptions, KeyDirectory};
 use desk_engine::{DeskLocations, back_up};
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ pub(crate) fn sell(reference: &str, changes: Value) -> Value {
 
 /// A desk with the key of one party.
 async fn desk_of(ledger: &LocalLedger, folder: &Path, party: &str, name: &str) -> TestDesk {
-    let keys = Arc::new(KeyFolder(folder.join(party).join("keys")));
+    let keys = Arc::new(KeyDirectory(folder.join(party).join("keys")));
     let options = DeskOptions { keys, address_book: folder.join(party).join("book.toml"), ..options(folder, name) };
     TestDesk::with(ledger, options).await.unwrap()
 }

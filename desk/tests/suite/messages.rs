@@ -9,9 +9,9 @@ use serde_json::json;
 use crate::files::{firm, reports, results, text};
 use crate::fixture::{TestDesk, with_desk};
 
-const SELLER: &str = include_str!("../cases/hold-1-seller.xml");
-const BUYER: &str = include_str!("../cases/hold-3-buyer.xml");
-const CANCELLED: &str = include_str!("../cases/cancel-ignored.xml");
+const SELLER_MESSAGE: &str = include_str!("../cases/hold-1-seller.xml");
+const BUYER_MESSAGE: &str = include_str!("../cases/hold-3-buyer.xml");
+const CANCELLATION_FILE: &str = include_str!("../cases/cancel-ignored.xml");
 const ISIN: &str = "DE0001102580";
 
 /// Runs a test in which Bob and firma have 100 of the security each, and Alice and firmb 5000.00 EUR.
@@ -71,7 +71,7 @@ fn free_of_payment(message: &str) -> String {
 pub(crate) fn cancellation(instruction: &str, party: &str) -> String {
     let owner =
         format!("</AcctOwnrTxId><AcctOwnr><Id><PrtryId><Id>{party}</Id><Issr>TEST</Issr></PrtryId></Id></AcctOwnr>");
-    let message = CANCELLED.lines().find(|line| line.contains("sese.020")).unwrap();
+    let message = CANCELLATION_FILE.lines().find(|line| line.contains("sese.020")).unwrap();
     message.replace("CN-1", instruction).replace("</AcctOwnrTxId>", &owner)
 }
 
@@ -80,12 +80,14 @@ fn a_held_instruction_cannot_be_settled_until_it_is_released() {
     with_market(async |_, ledger, folder| {
         let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
         let held = include_str!("../cases/hold-2-seller-holds.xml");
-        assert_eq!(codes(&firma, SELLER).await, ["CMIS"]);
+        assert_eq!(codes(&firma, SELLER_MESSAGE).await, ["CMIS"]);
         assert_eq!(codes(&firma, held).await, ["PREA"]);
-        assert_eq!(codes(&firmb, BUYER).await, ["CMIS"]);
+        assert_eq!(codes(&firmb, BUYER_MESSAGE).await, ["CMIS"]);
         assert_eq!(codes(&firma, held).await, ["PREA"]);
         assert_eq!(securities(&firma, "firma").await, 100);
-        for (desk, file) in [(&firma, SELLER), (&firmb, BUYER), (&firma, SELLER), (&firma, held)] {
+        for (desk, file) in
+            [(&firma, SELLER_MESSAGE), (&firmb, BUYER_MESSAGE), (&firma, SELLER_MESSAGE), (&firma, held)]
+        {
             assert_eq!(codes(desk, file).await, ["settled"]);
         }
         assert_eq!(securities(&firma, "firma").await, 90);
@@ -98,7 +100,7 @@ fn each_instruction_of_a_trade_is_a_delivery_of_its_own() {
         let split = include_str!("../cases/split-delivery-common-id.xml");
         assert_eq!(codes(&desk, split).await, ["CMIS"; 2]);
         assert_eq!(securities(&desk, "alice").await, 0);
-        let bought = BUYER.replace("firmb", "alice").replace("firma", "bob").replace("HOLD-1", "BLOCK-9");
+        let bought = BUYER_MESSAGE.replace("firmb", "alice").replace("firma", "bob").replace("HOLD-1", "BLOCK-9");
         assert_eq!(codes(&desk, &bought).await, ["settled"]);
         assert_eq!(codes(&desk, split).await, ["settled", "CMIS"]);
         let three = ["HB-1", "HB-2", "HB-3"].map(|id| bought.replace("HB-1", id)).concat();
@@ -111,12 +113,12 @@ fn each_instruction_of_a_trade_is_a_delivery_of_its_own() {
 #[test]
 fn two_sides_of_one_file_settle_in_one_transaction() {
     with_market(async |desk, ledger, folder| {
-        let (size, both) = (ledger.size(), format!("{SELLER}{BUYER}"));
+        let (size, both) = (ledger.size(), format!("{SELLER_MESSAGE}{BUYER_MESSAGE}"));
         assert_eq!(codes(&desk, &both).await, ["settled"; 2]);
         assert_eq!(ledger.size(), size + 1);
         let references = desk.get("settlements/HB-1").await["references"].clone();
         assert_eq!(crate::fixture::texts(&references, "/reference"), ["HOLD-1", "HS-1", "HOLD-1", "HB-1"]);
-        assert_eq!(codes(&firm(ledger, folder, "firmb").await, BUYER).await, ["settled"]);
+        assert_eq!(codes(&firm(ledger, folder, "firmb").await, BUYER_MESSAGE).await, ["settled"]);
         let further = both.replace("HS-1", "HS-2").replace("HB-1", "HB-2");
         assert_eq!(codes(&desk, &format!("{both}{further}")).await, ["settled"; 4]);
         assert_eq!(desk.get("settlements/HB-2").await["references"][2]["reference"], "HOLD-1 (part 2)");
@@ -127,7 +129,7 @@ fn two_sides_of_one_file_settle_in_one_transaction() {
 #[test]
 fn one_free_delivery_is_confirmed_to_one_receipt() {
     with_market(async |desk, _, _| {
-        let [delivery, receipt] = [SELLER, BUYER].map(free_of_payment);
+        let [delivery, receipt] = [SELLER_MESSAGE, BUYER_MESSAGE].map(free_of_payment);
         let receipts = [receipt.clone(), receipt.replace("HB-1", "HB-2")].concat();
         assert_eq!(codes(&desk, &format!("{delivery}{receipts}")).await, ["settled", "settled", "CMIS"]);
         assert_eq!(codes(&desk, &receipt.replace("HB-1", "HB-3").replace("HOLD-1", "OTHER")).await, ["CMIS"]);
@@ -141,7 +143,7 @@ fn one_free_delivery_is_confirmed_to_one_receipt() {
 fn a_receipt_finds_the_delivery_of_another_desk() {
     with_market(async |_, ledger, folder| {
         let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
-        let [delivery, receipt] = [SELLER, BUYER].map(free_of_payment);
+        let [delivery, receipt] = [SELLER_MESSAGE, BUYER_MESSAGE].map(free_of_payment);
         assert_eq!(codes(&firmb, &receipt).await, ["CMIS"]);
         assert_eq!(codes(&firma, &delivery).await, ["settled"]);
         assert_eq!(codes(&firmb, &receipt.replace(">10<", ">11<")).await, ["CMIS"]);
@@ -158,9 +160,9 @@ fn a_receipt_finds_the_delivery_of_another_desk() {
 fn a_free_delivery_does_not_go_against_an_instruction_with_payment_nor_again_as_a_row() {
     with_market(async |_, ledger, folder| {
         let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
-        assert_eq!(codes(&firmb, BUYER).await, ["CMIS"]);
-        assert_eq!(codes(&firma, &free_of_payment(SELLER)).await, ["FRAP"]);
-        assert_eq!(codes(&firma, &free_of_payment(SELLER).replace("HOLD-1", "FREE-1")).await, ["settled"]);
+        assert_eq!(codes(&firmb, BUYER_MESSAGE).await, ["CMIS"]);
+        assert_eq!(codes(&firma, &free_of_payment(SELLER_MESSAGE)).await, ["FRAP"]);
+        assert_eq!(codes(&firma, &free_of_payment(SELLER_MESSAGE).replace("HOLD-1", "FREE-1")).await, ["settled"]);
         let row = format!("reference,payee,amount,asset\nFREE-1,firmb,10,{ISIN}\n");
         assert_eq!(crate::files::results(&firma, "", &row).await, ["419"]);
         assert_eq!(securities(&firma, "firma").await, 90);
@@ -172,19 +174,19 @@ fn an_instruction_that_was_taken_on_hold_can_be_cancelled() {
     with_market(async |desk, _, _| {
         assert_eq!(codes(&desk, include_str!("../cases/hold-2-seller-holds.xml")).await, ["PREA"]);
         assert_eq!(codes(&desk, &cancellation("HS-1", "firma")).await, ["CANI"]);
-        assert_eq!(codes(&desk, SELLER).await, ["CANI"]);
+        assert_eq!(codes(&desk, SELLER_MESSAGE).await, ["CANI"]);
     });
 }
 
 #[test]
 fn an_instruction_settles_once_whichever_trade_it_names() {
     with_market(async |desk, ledger, folder| {
-        let free = free_of_payment(SELLER).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
-        assert_eq!(codes(&desk, &format!("{SELLER}{BUYER}{free}")).await, ["settled"; 3]);
+        let free = free_of_payment(SELLER_MESSAGE).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
+        assert_eq!(codes(&desk, &format!("{SELLER_MESSAGE}{BUYER_MESSAGE}{free}")).await, ["settled"; 3]);
         let second = TestDesk::open(ledger, folder, "second").await;
         // Only the desk that made a free-of-payment delivery knows its common trade id.
         for (at, message, trade, code) in [
-            (&second, SELLER, "HOLD-1", "REFE"),
+            (&second, SELLER_MESSAGE, "HOLD-1", "REFE"),
             (&desk, &free, "FREE-1", "REFE"),
             (&second, &free, "FREE-1", "settled"),
         ] {
@@ -205,11 +207,12 @@ fn an_instruction_settles_once_whichever_trade_it_names() {
 fn two_desks_that_get_an_instruction_at_once_propose_it_once() {
     with_market(async |desk, ledger, folder| {
         let second = TestDesk::open(ledger, folder, "second").await;
-        let other_trade = SELLER.replace("HOLD-1", "OTHER");
-        let mut found = <[_; 2]>::from(tokio::join!(codes(&desk, SELLER), codes(&second, &other_trade))).concat();
+        let other_trade = SELLER_MESSAGE.replace("HOLD-1", "OTHER");
+        let mut found =
+            <[_; 2]>::from(tokio::join!(codes(&desk, SELLER_MESSAGE), codes(&second, &other_trade))).concat();
         found.sort();
         assert_eq!(found, ["CMIS", "REFE"]);
-        let [one, two] = ["A", "B"].map(|id| SELLER.replace("HS-1", id).replace("HOLD-1", "SPLIT"));
+        let [one, two] = ["A", "B"].map(|id| SELLER_MESSAGE.replace("HS-1", id).replace("HOLD-1", "SPLIT"));
         assert_eq!(<[_; 2]>::from(tokio::join!(codes(&desk, &one), codes(&second, &two))).concat(), ["CMIS"; 2]);
         assert_eq!(securities(&desk, "firma").await, 70);
     });
@@ -226,10 +229,10 @@ fn what_stands_under_the_common_id_alone_is_not_done_again() {
             "action,reference,party,counterparty,deliver,receive\npropose,HOLD-1,firma,firmb,{ten},1000.00 EUR"
         );
         assert_eq!(results(&desk, "", &row).await, ["open"]);
-        let free = free_of_payment(SELLER).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
-        assert_eq!(codes(&desk, &format!("{free}{SELLER}")).await, ["settled", "CMIS"]);
+        let free = free_of_payment(SELLER_MESSAGE).replace("HS-1", "F-1").replace("HOLD-1", "FREE-1");
+        assert_eq!(codes(&desk, &format!("{free}{SELLER_MESSAGE}")).await, ["settled", "CMIS"]);
         assert_eq!(codes(&desk, &free.replace("F-1", "F-2")).await, ["REFE"]);
-        assert_eq!(codes(&desk, &format!("{BUYER}{SELLER}")).await, ["settled"; 2]);
+        assert_eq!(codes(&desk, &format!("{BUYER_MESSAGE}{SELLER_MESSAGE}")).await, ["settled"; 2]);
         assert_eq!(securities(&desk, "firma").await, 80);
     });
 }
@@ -238,7 +241,7 @@ fn what_stands_under_the_common_id_alone_is_not_done_again() {
 fn a_counterparty_answers_a_message_in_json_or_csv() {
     with_market(async |_, ledger, folder| {
         let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
-        let both = format!("{SELLER}{}", SELLER.replace("HS-1", "HS-2").replace("HOLD-1", "T-2"));
+        let both = format!("{SELLER_MESSAGE}{}", SELLER_MESSAGE.replace("HS-1", "HS-2").replace("HOLD-1", "T-2"));
         assert_eq!(codes(&firma, &both).await, ["CMIS"; 2]);
         let accept = json!({
             "action": "accept", "reference": "HOLD-1", "party": "firmb", "counterparty": "firma",
@@ -263,20 +266,23 @@ fn two_sides_that_disagree_are_both_told_what_differs() {
             ("2026-12-23", "2025-11-14", "DDAT"),
             ("firma", "bob", "ICAG"),
         ] {
-            assert_eq!(codes(&desk, &format!("{SELLER}{}", BUYER.replace(from, to))).await, [code; 2]);
+            assert_eq!(codes(&desk, &format!("{SELLER_MESSAGE}{}", BUYER_MESSAGE.replace(from, to))).await, [code; 2]);
         }
-        assert_eq!(codes(&desk, &format!("{}{BUYER}", free_of_payment(SELLER))).await, ["FRAP"; 2]);
+        assert_eq!(codes(&desk, &format!("{}{BUYER_MESSAGE}", free_of_payment(SELLER_MESSAGE))).await, ["FRAP"; 2]);
         assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
-        assert_eq!(codes(&desk, SELLER).await, ["CMIS"]);
-        assert_eq!(codes(&desk, &BUYER.replace("1000.00", "999.00")).await, ["DMON"]);
+        assert_eq!(codes(&desk, SELLER_MESSAGE).await, ["CMIS"]);
+        assert_eq!(codes(&desk, &BUYER_MESSAGE.replace("1000.00", "999.00")).await, ["DMON"]);
     });
 }
 
 #[test]
 fn a_lack_of_securities_or_cash_has_its_code() {
     with_market(async |desk, _, _| {
-        assert_eq!(codes(&desk, &SELLER.replace(">10<", ">101<")).await, ["LACK"]);
-        assert_eq!(codes(&desk, &format!("{SELLER}{BUYER}").replace("1000.00", "6000.00")).await, ["CMON", "MONY"]);
+        assert_eq!(codes(&desk, &SELLER_MESSAGE.replace(">10<", ">101<")).await, ["LACK"]);
+        assert_eq!(
+            codes(&desk, &format!("{SELLER_MESSAGE}{BUYER_MESSAGE}").replace("1000.00", "6000.00")).await,
+            ["CMON", "MONY"]
+        );
     });
 }
 
@@ -284,17 +290,17 @@ fn a_lack_of_securities_or_cash_has_its_code() {
 fn a_cancellation_stops_its_instruction_before_and_after_it() {
     with_market(async |desk, _, _| {
         for _ in 0..2 {
-            assert_eq!(codes(&desk, CANCELLED).await, ["CANI"; 2]);
+            assert_eq!(codes(&desk, CANCELLATION_FILE).await, ["CANI"; 2]);
         }
-        assert_eq!(codes(&desk, SELLER).await, ["CMIS"]);
-        let file = format!("{BUYER}{}", cancellation("HS-1", "firma"));
+        assert_eq!(codes(&desk, SELLER_MESSAGE).await, ["CMIS"]);
+        let file = format!("{BUYER_MESSAGE}{}", cancellation("HS-1", "firma"));
         assert_eq!(codes(&desk, &file).await, ["CMIS", "CANI"]);
-        assert_eq!(codes(&desk, SELLER).await, ["CANI"]);
+        assert_eq!(codes(&desk, SELLER_MESSAGE).await, ["CANI"]);
         assert_eq!(codes(&desk, &cancellation("HS-2", "firma")).await, ["REFE"]);
-        assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-2")).await, ["CANI"]);
+        assert_eq!(codes(&desk, &SELLER_MESSAGE.replace("HS-1", "HS-2")).await, ["CANI"]);
         assert_eq!((securities(&desk, "bob").await, securities(&desk, "firma").await), (100, 100));
         // A replacement instruction settles, and can then no longer be cancelled.
-        assert_eq!(codes(&desk, &SELLER.replace("HS-1", "HS-3")).await, ["settled"]);
+        assert_eq!(codes(&desk, &SELLER_MESSAGE.replace("HS-1", "HS-3")).await, ["settled"]);
         let late = text(&desk, "", &[], &cancellation("HS-3", "firma")).await;
         assert!(late.contains("<Id>DSET</Id>") && !late.contains("Rjctd"), "{late}");
     });
@@ -303,8 +309,8 @@ fn a_cancellation_stops_its_instruction_before_and_after_it() {
 #[test]
 fn an_answer_lists_the_elements_that_were_read_and_those_that_were_not() {
     with_market(async |desk, _, _| {
-        let listed = reports(&desk, "dry_run", &dated(SELLER)).await[0]["columns"].to_string();
-        for answer in [listed, text(&desk, "", &[], &dated(SELLER)).await] {
+        let listed = reports(&desk, "dry_run", &dated(SELLER_MESSAGE)).await[0]["columns"].to_string();
+        for answer in [listed, text(&desk, "", &[], &dated(SELLER_MESSAGE)).await] {
             assert!(
                 answer.contains("reference of the trade") && answer.contains("PrtryId/Issr (describes"),
                 "{answer}"
@@ -355,10 +361,10 @@ fn a_message_that_names_two_parties_or_securities_for_one_is_refused() {
             ("<SttlmAmt>", &creditor("somebody"), "CshPties/Cdtr"),
             ("</ISIN>", "</ISIN><OthrId><Id>BOND</Id><Tp><Cd>TIKR</Cd></Tp></OthrId>", "OthrId/Id"),
         ] {
-            let problem = &reports(&desk, "", &dated(&SELLER.replace(from, to))).await[0]["problem"];
+            let problem = &reports(&desk, "", &dated(&SELLER_MESSAGE.replace(from, to))).await[0]["problem"];
             assert!(problem["code"] == 307 && problem.to_string().contains(field), "{problem}");
         }
-        assert_eq!(codes(&desk, &SELLER.replace("<SttlmAmt>", &creditor("firma"))).await, ["CMIS"]);
+        assert_eq!(codes(&desk, &SELLER_MESSAGE.replace("<SttlmAmt>", &creditor("firma"))).await, ["CMIS"]);
     });
 }
 
@@ -368,8 +374,9 @@ fn a_cancellation_reaches_only_the_instruction_that_it_describes() {
         [("", "settlements/HOLD-1", "status", "open"), ("keep=true", "instructions/HS-1", "state", "unmatched")]
     {
         with_market(async |desk, _, _| {
-            text(&desk, query, &[], &dated(SELLER)).await;
-            let unowned = CANCELLED.lines().find(|line| line.contains("sese.020")).unwrap().replace("CN-1", "HS-1");
+            text(&desk, query, &[], &dated(SELLER_MESSAGE)).await;
+            let unowned =
+                CANCELLATION_FILE.lines().find(|line| line.contains("sese.020")).unwrap().replace("CN-1", "HS-1");
             let own = cancellation("HS-1", "firma");
             let with = |more: &str| own.replace("</SfkpgAcct>", &format!("</SfkpgAcct>{more}"));
             let details = |units| {
@@ -403,9 +410,9 @@ fn a_confirmation_has_the_amounts_that_settled_and_the_local_time() {
             json!({ "time_zone": "Asia/Tokyo", "tolerances": [{ "party": "firmb", "amount": "5.00 EUR" }] }),
         )
         .await;
-        text(&desk, "keep=true", &[], &dated(SELLER)).await;
+        text(&desk, "keep=true", &[], &dated(SELLER_MESSAGE)).await;
         desk.post_ok("instructions/HS-1/amend", json!({ "deliver": format!("9 {ISIN}") })).await;
-        for message in [&BUYER.replace("1000.00", "998.00").replace(">10<", ">9<"), SELLER] {
+        for message in [&BUYER_MESSAGE.replace("1000.00", "998.00").replace(">10<", ">9<"), SELLER_MESSAGE] {
             let answer = text(&desk, "keep=true", &[], &dated(message)).await;
             assert!(
                 ["\"EUR\">1000.00<", "<Unit>9<", "+09:00</DtTm>"].iter().all(|part| answer.contains(part)),

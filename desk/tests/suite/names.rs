@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use client::Key;
 use client::testkit::LocalLedger;
-use desk::{DeskOptions, KeyFolder};
+use desk::{DeskOptions, KeyDirectory};
 use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, answer, changed, options, pay, run_process, texts, with_desk};
@@ -141,7 +141,7 @@ fn a_wrong_folder_or_a_renamed_key_gives_no_name_a_new_key() {
     let (folder, address) = (folder.path(), stopped_desk(&ledger, folder.path()));
     fs::remove_file(folder.join("address-book.toml")).unwrap();
     run_process(async {
-        let keys = Arc::new(KeyFolder(folder.join("wrong")));
+        let keys = Arc::new(KeyDirectory(folder.join("wrong")));
         let desk = TestDesk::with(&ledger, DeskOptions { keys, ..options(folder, "first") }).await.unwrap();
         assert!(says(&desk.post("parties", json!({ "name": "bob" })).await, "detail", "--keys"));
     });

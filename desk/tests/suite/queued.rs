@@ -45,8 +45,8 @@ impl TestDesk {
 }
 
 /// The western and eastern zones are 26 hours apart, so their dates always differ.
-const WEST: &str = "Etc/GMT+12";
-const EAST: &str = "Etc/GMT-14";
+const WESTERN_ZONE: &str = "Etc/GMT+12";
+const EASTERN_ZONE: &str = "Etc/GMT-14";
 
 /// Builds a payment from Bob to Alice. Bob starts with no dollars.
 pub(crate) fn from_bob(reference: &str, amount: &str) -> Value {
@@ -56,7 +56,7 @@ pub(crate) fn from_bob(reference: &str, amount: &str) -> Value {
 #[test]
 fn an_instruction_settles_on_its_date_and_expires_after_its_last_day() {
     with_desk(async |desk, _, _| {
-        let (later, today) = (desk.move_to(EAST).await, desk.move_to(WEST).await);
+        let (later, today) = (desk.move_to(EASTERN_ZONE).await, desk.move_to(WESTERN_ZONE).await);
         let dated = desk.keep(changed(&pay("P-1", "10 USD"), json!({ "settlement_date": later }))).await;
         assert_eq!(
             (&dated["state"], &dated["reason"]),
@@ -64,7 +64,7 @@ fn an_instruction_settles_on_its_date_and_expires_after_its_last_day() {
         );
         let hopeless = desk.keep(changed(&pay("P-2", "5000 USD"), json!({ "last_day": today }))).await;
         assert_eq!(hopeless["reason"], "alice must deliver 5000.00 USD, but has 1000.00 USD available");
-        desk.move_to(EAST).await;
+        desk.move_to(EASTERN_ZONE).await;
         let settled = desk.until_state("P-1", "settled").await;
         assert_eq!(desk.get("settlements/P-1").await["transaction"], settled["settlement"]["transaction"]);
         assert_eq!(texts(&settled["history"], "/what"), ["kept it", "found it not due", "settled it"]);

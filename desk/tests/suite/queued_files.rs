@@ -10,23 +10,23 @@ use crate::messages::{dated, with_market};
 use crate::results::screen;
 use crate::web_ui;
 
-const KEEP: &str = "keep=true";
-const PAYMENTS: &str = "reference,payer,payee,amount,currency,status,settlement date\n";
-const SELLER: &str = include_str!("../cases/hold-1-seller.xml");
-const HELD_SELLER: &str = include_str!("../cases/hold-2-seller-holds.xml");
-const BUYER: &str = include_str!("../cases/hold-3-buyer.xml");
-const CANCELLED: &str = include_str!("../cases/cancel-ignored.xml");
+const QUEUE_QUERY: &str = "keep=true";
+const PAYMENTS_HEADER: &str = "reference,payer,payee,amount,currency,status,settlement date\n";
+const SELLER_MESSAGE: &str = include_str!("../cases/hold-1-seller.xml");
+const HELD_SELLER_MESSAGE: &str = include_str!("../cases/hold-2-seller-holds.xml");
+const BUYER_MESSAGE: &str = include_str!("../cases/hold-3-buyer.xml");
+const CANCELLATION_FILE: &str = include_str!("../cases/cancel-ignored.xml");
 
 /// Builds a file of Alice's payments to Bob from `(reference, amount, status)` rows.
 fn payments(rows: &[(&str, &str, &str)]) -> String {
     let rows = rows.iter().map(|(reference, amount, status)| format!("{reference},alice,bob,{amount},USD,{status},\n"));
-    PAYMENTS.to_owned() + &rows.collect::<String>()
+    PAYMENTS_HEADER.to_owned() + &rows.collect::<String>()
 }
 
 /// Queues an ISO 20022 file. Returns `settled` for each confirmed message, and otherwise its match status and reason
 /// codes.
 async fn codes(desk: &TestDesk, file: &str) -> Vec<String> {
-    let answer = text(desk, KEEP, &[], &dated(file)).await;
+    let answer = text(desk, QUEUE_QUERY, &[], &dated(file)).await;
     let codes = |message: &str| {
         let matched = message.contains("<Mtchd>").then_some("matched");
         let settled = message.contains("<SctiesSttlmTxConf>").then_some("settled");
@@ -74,19 +74,19 @@ fn a_line_dated_later_outlives_a_restart_and_settles_on_its_day() {
         );
         assert_eq!(preview[0]["sums"][1]["delivers"], "100.00 USD");
         assert_eq!(desk.get("instructions").await["instructions"], json!([]));
-        let answered = text(&desk, KEEP, &[], &file).await;
+        let answered = text(&desk, QUEUE_QUERY, &[], &file).await;
         assert!(
             answered.contains(&format!("{later},not due,,")) && answered.contains("the instruction is due on"),
             "{answered}"
         );
-        assert_eq!(results(&desk, KEEP, &answered).await, ["not due"]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &answered).await, ["not due"]);
         file
     });
     run_process(async {
         let desk = TestDesk::open(&ledger, folder.path(), "first").await;
         move_to(&desk, "Etc/GMT-14").await;
         let transaction = desk.until_state("T-1", "settled").await["settlement"]["transaction"].clone();
-        for query in [KEEP, ""] {
+        for query in [QUEUE_QUERY, ""] {
             let again = reports(&desk, query, &file).await;
             assert_eq!(
                 (&again[0]["status"], &again[0]["settlement"]["transaction"]),
@@ -105,7 +105,7 @@ fn a_chain_in_the_wrong_order_settles_from_one_upload() {
         }
         let file = "ref,from,to,amount\nC-3,carol,dave,10.00 USD\nC-2,bob,carol,10.00 USD\nC-1,alice,bob,10.00 USD\nC-4,dave,bob,11.00 USD\n";
         for _ in 0..2 {
-            assert_eq!(results(&desk, KEEP, file).await, ["settled", "settled", "settled", "lacking funds"]);
+            assert_eq!(results(&desk, QUEUE_QUERY, file).await, ["settled", "settled", "settled", "lacking funds"]);
         }
         assert_eq!(desk.free("dave").await, ["10.00 USD"]);
         let first = desk.get("files").await["files"][1]["id"].clone();
@@ -122,7 +122,7 @@ fn a_circle_is_answered_when_netting_has_settled_it() {
             desk.post_ok("parties", json!({ "name": name })).await;
         }
         let file = "ref,from,to,amount\nC-1,bob,carol,10.00 USD\nC-2,carol,dave,10.00 USD\nC-3,dave,bob,10.00 USD\n";
-        let circle = reports(&desk, KEEP, file).await;
+        let circle = reports(&desk, QUEUE_QUERY, file).await;
         assert_eq!(texts(&circle, "/status"), ["settled"; 3]);
         assert_eq!(circle[0]["instruction"]["settlement"]["netted"], true);
         assert_eq!(circle[0]["settlement"]["transaction"], circle[2]["settlement"]["transaction"]);
@@ -133,7 +133,7 @@ fn a_circle_is_answered_when_netting_has_settled_it() {
 fn priority_decides_among_the_lines_and_is_only_read_if_they_are_kept() {
     with_desk(async |desk, _, _| {
         let file = "ref,from,to,amount,priority,last day\nA,alice,bob,600.00 USD,,\nB,alice,bob,600.00 USD,1,2030-01-31\nC,alice,bob,1.00 USD,high,\n";
-        let kept = reports(&desk, KEEP, file).await;
+        let kept = reports(&desk, QUEUE_QUERY, file).await;
         assert_eq!(texts(&kept, "/status"), ["lacking funds", "settled", "failed"]);
         assert_eq!(kept[1]["instruction"]["last_day"], "2030-01-31");
         let plain = reports(&desk, "dry_run=true", "ref,from,to,amount,priority\nD,alice,bob,1.00 USD,high\n").await;
@@ -149,16 +149,17 @@ fn rows_of_two_firms_match_under_their_own_references() {
     with_desk(async |desk, _, _| {
         let header = "ref,party,side,counterparty,qty,symbol,amount,ccy\n";
         let (bought, sold) = ("A-1,alice,buy,bob,5,BOND,100.00,USD\n", "B-9,bob,sell,alice,5,BOND,100.00,USD\n");
-        assert_eq!(results(&desk, KEEP, &format!("{header}{bought}")).await, ["unmatched"]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &format!("{header}{bought}")).await, ["unmatched"]);
         // Without `keep` the row would act for both parties, but it is already queued as one side of the trade.
         assert_eq!(results(&desk, "", &format!("{header}{bought}")).await, ["unmatched"]);
         let near =
-            reports(&desk, KEEP, &format!("{header}{}", sold.replace("B-9", "B-8").replace("100.00", "101.00"))).await;
+            reports(&desk, QUEUE_QUERY, &format!("{header}{}", sold.replace("B-9", "B-8").replace("100.00", "101.00")))
+                .await;
         assert!(
             near[0]["understood"].as_str().unwrap().contains("\"A-1\" has cash 100.00 USD, not 101.00 USD"),
             "{near}"
         );
-        assert_eq!(results(&desk, KEEP, &format!("{header}{bought}{sold}")).await, ["settled", "settled"]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &format!("{header}{bought}{sold}")).await, ["settled", "settled"]);
         assert_eq!(desk.free("alice").await, ["5 BOND", "900.00 USD"]);
     });
 }
@@ -171,39 +172,39 @@ fn messages_match_under_their_own_references_or_are_told_what_differs() {
         }
         assert!(desk.free("alice").await.contains(&"4000.00 EUR".to_owned()));
         let split = include_str!("../cases/split-delivery-common-id.xml");
-        let bought = BUYER.replace("firmb", "alice").replace("firma", "bob").replace("HOLD-1", "BLOCK-9");
+        let bought = BUYER_MESSAGE.replace("firmb", "alice").replace("firma", "bob").replace("HOLD-1", "BLOCK-9");
         assert_eq!(codes(&desk, &format!("{split}{bought}")).await, ["settled", "CMIS", "settled"]);
         assert_eq!(codes(&desk, &format!("{}{split}", bought.replace("HB-1", "HB-2"))).await, ["settled"; 3]);
         assert_eq!(codes(&desk, include_str!("../cases/both-sides-disagree.xml")).await, ["DMON", "DMON"]);
-        assert_eq!(codes(&desk, CANCELLED).await, ["CANI", "CANI"]);
+        assert_eq!(codes(&desk, CANCELLATION_FILE).await, ["CANI", "CANI"]);
     });
 }
 
 #[test]
 fn a_message_holds_releases_and_cancels_its_instruction() {
     with_market(async |desk, _, _| {
-        assert_eq!(codes(&desk, SELLER).await, ["CMIS"]);
+        assert_eq!(codes(&desk, SELLER_MESSAGE).await, ["CMIS"]);
         assert_eq!(desk.get("instructions/HS-1").await["common_reference"], "HOLD-1");
-        assert_eq!(codes(&desk, HELD_SELLER).await, ["CMIS PREA"]);
-        assert_eq!(codes(&desk, BUYER).await, ["matched PRCY"]);
-        assert_eq!(codes(&desk, HELD_SELLER).await, ["matched PREA"]);
-        assert_eq!(codes(&desk, SELLER).await, ["settled"]);
-        assert_eq!(codes(&desk, BUYER).await, ["settled"]);
-        assert_eq!(codes(&desk, HELD_SELLER).await, ["settled"]);
+        assert_eq!(codes(&desk, HELD_SELLER_MESSAGE).await, ["CMIS PREA"]);
+        assert_eq!(codes(&desk, BUYER_MESSAGE).await, ["matched PRCY"]);
+        assert_eq!(codes(&desk, HELD_SELLER_MESSAGE).await, ["matched PREA"]);
+        assert_eq!(codes(&desk, SELLER_MESSAGE).await, ["settled"]);
+        assert_eq!(codes(&desk, BUYER_MESSAGE).await, ["settled"]);
+        assert_eq!(codes(&desk, HELD_SELLER_MESSAGE).await, ["settled"]);
 
         let large = |message: &str| {
             message.replace("<TxId>", "<TxId>L").replace("HOLD-1", "L").replace("<Unit>10<", "<Unit>500<")
         };
         assert_eq!(
-            codes(&desk, &format!("<Messages>{}{}</Messages>", large(SELLER), large(BUYER))).await,
+            codes(&desk, &format!("<Messages>{}{}</Messages>", large(SELLER_MESSAGE), large(BUYER_MESSAGE))).await,
             ["matched LACK", "matched CLAC"]
         );
         let cancellation = |id: &str| crate::messages::cancellation(id, "firma");
         assert_eq!(codes(&desk, &cancellation("LHS-1")).await, ["CANI"]);
-        assert_eq!(codes(&desk, &large(SELLER)).await, ["CANI"]);
-        assert_eq!(codes(&desk, &large(BUYER)).await, ["CMIS"]);
-        assert_eq!(codes(&desk, &format!("{SELLER}{}", cancellation("HS-1"))).await[0], "settled");
-        let late = text(&desk, KEEP, &[], &cancellation("HS-1")).await;
+        assert_eq!(codes(&desk, &large(SELLER_MESSAGE)).await, ["CANI"]);
+        assert_eq!(codes(&desk, &large(BUYER_MESSAGE)).await, ["CMIS"]);
+        assert_eq!(codes(&desk, &format!("{SELLER_MESSAGE}{}", cancellation("HS-1"))).await[0], "settled");
+        let late = text(&desk, QUEUE_QUERY, &[], &cancellation("HS-1")).await;
         assert!(late.contains("<Id>DSET</Id>") && late.contains("cannot be cancelled"), "{late}");
     });
 }
@@ -212,13 +213,13 @@ fn a_message_holds_releases_and_cancels_its_instruction() {
 fn messages_at_two_desks_settle_and_are_both_confirmed() {
     with_market(async |_, ledger, folder| {
         let (firma, firmb) = (firm(ledger, folder, "firma").await, firm(ledger, folder, "firmb").await);
-        assert_eq!(codes(&firma, SELLER).await, ["CMIS"]);
-        codes(&firmb, BUYER).await;
+        assert_eq!(codes(&firma, SELLER_MESSAGE).await, ["CMIS"]);
+        codes(&firmb, BUYER_MESSAGE).await;
         firma.until_state("HS-1", "settled").await;
-        let confirmed = text(&firma, KEEP, &[], &dated(SELLER)).await;
+        let confirmed = text(&firma, QUEUE_QUERY, &[], &dated(SELLER_MESSAGE)).await;
         let transaction = firma.get("instructions/HS-1").await["settlement"]["transaction"].clone();
         assert!(confirmed.contains("sese.025") && confirmed.contains(transaction.as_str().unwrap()), "{confirmed}");
-        assert_eq!(codes(&firmb, BUYER).await, ["settled"]);
+        assert_eq!(codes(&firmb, BUYER_MESSAGE).await, ["settled"]);
     });
 }
 
@@ -226,22 +227,22 @@ fn messages_at_two_desks_settle_and_are_both_confirmed() {
 fn rows_amend_and_cancel_and_a_file_that_comes_again_undoes_nothing() {
     with_desk(async |desk, _, _| {
         let first = payments(&[("A", "5000.00", ""), ("B", "6000.00", ""), ("C", "7000.00", "")]);
-        assert_eq!(results(&desk, KEEP, &first).await, ["lacking funds"; 3]);
-        assert_eq!(results(&desk, KEEP, &payments(&[("A", "4000.00", "")])).await, ["419"]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &first).await, ["lacking funds"; 3]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &payments(&[("A", "4000.00", "")])).await, ["419"]);
         let second = payments(&[("A", "4000.00", "amended"), ("B", "6000.00", "cancelled"), ("D", "1.00", "amended")]);
         let preview = reports(&desk, "keep=true&dry_run=true", &second).await;
         assert!(preview[0]["understood"].as_str().unwrap().contains("would be amended"), "{preview}");
         assert_eq!(desk.get("instructions/B").await["state"], "lacking_funds");
         for _ in 0..2 {
-            assert_eq!(results(&desk, KEEP, &second).await, ["lacking funds", "cancelled", "307"]);
+            assert_eq!(results(&desk, QUEUE_QUERY, &second).await, ["lacking funds", "cancelled", "307"]);
         }
         assert_eq!(desk.get("instructions/A").await["version"], 2);
         desk.change("C/hold").await;
         desk.post_ok("instructions/A/amend", json!({ "deliver": "3000.00 USD" })).await;
-        for query in [KEEP, ""] {
+        for query in [QUEUE_QUERY, ""] {
             assert_eq!(results(&desk, query, &first).await, ["lacking funds", "cancelled", "on hold"]);
         }
-        assert_eq!(results(&desk, KEEP, &second).await[0], "419");
+        assert_eq!(results(&desk, QUEUE_QUERY, &second).await[0], "419");
         fund(&desk, "20000 USD").await;
         desk.until_state("A", "settled").await;
         assert_eq!(desk.free("alice").await, ["18000.00 USD"]);
@@ -263,7 +264,7 @@ fn what_a_later_line_stops_or_amends_never_settles_as_it_was() {
             ("D", "32.00", ""),
         ]);
         for _ in 0..2 {
-            let results = results(&desk, KEEP, &payments(&rows)).await;
+            let results = results(&desk, QUEUE_QUERY, &payments(&rows)).await;
             for ends in [&results[..4], &results[results.len() - 4..]] {
                 assert_eq!(ends, ["cancelled", "on hold", "settled", "419"]);
             }
@@ -277,7 +278,7 @@ fn what_was_sent_without_keeping_settles_once_and_its_failure_ends_when_it_is_ke
     with_desk(async |desk, _, _| {
         let file = payments(&[("A", "10.00", ""), ("B", "5000.00", "")]);
         assert_eq!(results(&desk, "", &file).await, ["settled", "400"]);
-        assert_eq!(results(&desk, KEEP, &file).await, ["settled", "lacking funds"]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &file).await, ["settled", "lacking funds"]);
         assert_eq!(desk.get("failures").await["failures"], json!([]));
         assert_eq!(desk.free("alice").await, ["990.00 USD"]);
         assert_eq!(answer(desk.send("POST", "files?keep=", &[], file).await).await["status"], 400);
@@ -287,13 +288,13 @@ fn what_was_sent_without_keeping_settles_once_and_its_failure_ends_when_it_is_ke
 #[test]
 fn a_token_changes_and_sees_only_the_instructions_of_its_parties() {
     with_desk(async |desk, _, _| {
-        results(&desk, KEEP, &payments(&[("Kept", "5000.00", "")])).await;
+        results(&desk, QUEUE_QUERY, &payments(&[("Kept", "5000.00", "")])).await;
         let bob = token(&desk, json!({ "name": "bob", "parties": ["bob"], "confined": true })).await;
         for (amount, status) in
             [("5000.00", "cancelled"), ("unreadable", "cancelled"), ("1.00", "amended"), ("5000.00", "")]
         {
             let [kept, unknown] = [payments(&[("Kept", amount, status)]), payments(&[("Else", amount, status)])];
-            let (kept, unknown) = (reports(&bob, KEEP, &kept).await, reports(&bob, KEEP, &unknown).await);
+            let (kept, unknown) = (reports(&bob, QUEUE_QUERY, &kept).await, reports(&bob, QUEUE_QUERY, &unknown).await);
             assert_eq!(kept.to_string().replace("Kept", "Else"), unknown.to_string());
         }
         let kept = desk.get("instructions/Kept").await;
@@ -351,15 +352,18 @@ fn neither_proposals_nor_amendments_carry_a_large_sum_past_the_approval() {
             assert_eq!(texts(&reports(&desk, "", &file).await, "/problem/name"), ["Forbidden"; 2]);
         }
         assert_eq!(
-            results(&desk, KEEP, &payments(&[("A", "1.00", "hold"), ("B", "1.00", "hold")])).await,
+            results(&desk, QUEUE_QUERY, &payments(&[("A", "1.00", "hold"), ("B", "1.00", "hold")])).await,
             ["on hold"; 2]
         );
         let raised = payments(&[("A", "60.00", "amended"), ("B", "60.00", "amended")]);
-        assert_eq!(results(&desk, KEEP, &raised).await, ["awaiting approval"; 2]);
+        assert_eq!(results(&desk, QUEUE_QUERY, &raised).await, ["awaiting approval"; 2]);
         assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
         let second = token(&desk, json!({ "name": "second" })).await;
         assert_eq!(approve(&second, &newest_file(&desk).await, "").await["approved"], 2);
-        assert_eq!(results(&desk, KEEP, &payments(&[("A", "60.00", ""), ("B", "60.00", "")])).await, ["settled"; 2]);
+        assert_eq!(
+            results(&desk, QUEUE_QUERY, &payments(&[("A", "60.00", ""), ("B", "60.00", "")])).await,
+            ["settled"; 2]
+        );
     });
 }
 
@@ -404,7 +408,7 @@ fn the_page_keeps_a_file_and_another_person_approves_it_with_one_button() {
 fn a_row_that_amends_leaves_a_hold() {
     with_desk(async |desk, _, _| {
         for row in [("A", "1.00", "on hold"), ("A", "2.00", "amended")] {
-            text(&desk, KEEP, &[], &payments(&[row])).await;
+            text(&desk, QUEUE_QUERY, &[], &payments(&[row])).await;
         }
         let kept = desk.get("instructions/A").await;
         assert_eq!([&kept["state"], &kept["deliver"]], ["on_hold", "2.00 USD"]);
@@ -425,7 +429,7 @@ fn an_amendment_keeps_what_the_other_rows_of_its_file_state() {
         );
         for amount in ["3.00 USD", "4.00 USD"] {
             let expected = ["not due", "not due", "not due", "on hold", "on hold", "307", "307"];
-            assert_eq!(results(&desk, KEEP, &file).await, expected);
+            assert_eq!(results(&desk, QUEUE_QUERY, &file).await, expected);
             let kept = desk.get("instructions/A").await;
             assert_eq!(json!([kept["deliver"], kept["settlement_date"], kept["priority"]]), json!([amount, later, 2]));
             // Resubmitting the file must not undo this amendment.
@@ -438,12 +442,14 @@ fn an_amendment_keeps_what_the_other_rows_of_its_file_state() {
 
 #[test]
 fn a_stop_withdraws_what_another_desk_has_proposed_under_the_reference() {
-    for (held, other, party, reference) in [(HELD_SELLER, BUYER, "firma", "HS-1"), (BUYER, SELLER, "firmb", "HB-1")] {
+    for (held, other, party, reference) in
+        [(HELD_SELLER_MESSAGE, BUYER_MESSAGE, "firma", "HS-1"), (BUYER_MESSAGE, SELLER_MESSAGE, "firmb", "HB-1")]
+    {
         for (change, state) in [("cancel", "cancelled"), ("hold", "on_hold")] {
             with_market(async |desk, ledger, folder| {
                 let (second, before) = (firm(ledger, folder, party).await, desk.free(party).await);
                 codes(&desk, held).await;
-                let plain = if party == "firma" { SELLER } else { BUYER };
+                let plain = if party == "firma" { SELLER_MESSAGE } else { BUYER_MESSAGE };
                 if party == "firma" {
                     assert_eq!(results(&second, "", &dated(plain)).await, ["419"]);
                     desk.change(&format!("{reference}/release")).await;
@@ -467,13 +473,13 @@ fn a_stop_withdraws_what_another_desk_has_proposed_under_the_reference() {
 #[test]
 fn a_cancelled_instruction_does_not_hide_a_later_payment_under_its_reference() {
     with_desk(async |desk, ledger, folder| {
-        results(&desk, KEEP, &payments(&[("A", "3.00", "on hold")])).await;
+        results(&desk, QUEUE_QUERY, &payments(&[("A", "3.00", "on hold")])).await;
         assert_eq!(desk.change("A/cancel").await["reason"], "admin has cancelled it");
         pay_by_wallet(ledger, folder, "A", 300).await;
         let transaction = desk.settle(pay("A", "3.00 USD")).await["transaction"].clone();
         let reason = desk.change("A/cancel").await["reason"].to_string();
         assert!(reason.contains(&format!("settled in transaction {}", transaction.as_str().unwrap())), "{reason}");
-        for query in [KEEP, ""] {
+        for query in [QUEUE_QUERY, ""] {
             assert_eq!(results(&desk, query, &payments(&[("A", "3.00", "")])).await, ["settled"]);
             assert_eq!(results(&desk, query, &payments(&[("A", "3.00", "cancelled")])).await, ["419"]);
         }

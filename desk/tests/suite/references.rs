@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{TestDesk, accept, answer, pay, propose, texts, with_desk};
 
-const TURNED: &str = "INV-\u{202e}1234-X";
+const BIDI_OVERRIDE_REFERENCE: &str = "INV-\u{202e}1234-X";
 
 /// Opens Alice's account through the SDK, which, like earlier desk releases, stores any reference that the ledger
 /// accepts.
@@ -69,7 +69,7 @@ fn all_spellings_of_a_reference_settle_once_at_any_desk() {
         answer(desk.send("POST", "files", &[], file).await).await;
         assert_eq!(desk.free("alice").await, ["998.00 USD"]);
 
-        let refused = desk.post("settlements", pay(TURNED, "1.00 USD")).await;
+        let refused = desk.post("settlements", pay(BIDI_OVERRIDE_REFERENCE, "1.00 USD")).await;
         assert!(refused["code"] == 307 && refused["detail"].as_str().unwrap().contains("U+202E"), "{refused}");
         desk.settle(propose("T\u{2013}1")).await;
         assert_eq!(desk.settle(accept("\u{422}-1\u{200b}")).await["status"], "settled");
@@ -79,7 +79,7 @@ fn all_spellings_of_a_reference_settle_once_at_any_desk() {
 #[test]
 fn what_is_stored_in_another_form_does_not_settle_again() {
     with_desk(async |desk, ledger, folder| {
-        for stored in ["INV-2\u{a0}", TURNED] {
+        for stored in ["INV-2\u{a0}", BIDI_OVERRIDE_REFERENCE] {
             store_payment(ledger, folder, stored).await;
             assert_eq!(desk.settle(pay(stored, "100.50 USD")).await["reference"], stored);
             assert_eq!(found(&desk, stored).await["reference"], stored);
@@ -103,7 +103,9 @@ fn what_is_stored_in_another_form_does_not_settle_again() {
 #[test]
 fn a_proposal_that_is_stored_in_another_form_can_be_answered() {
     with_desk(async |desk, ledger, folder| {
-        for (stored, written) in [(TURNED, TURNED), ("T-1\u{a0}", "T-1"), ("T\u{2013}2", "T\u{2013}2")] {
+        for (stored, written) in
+            [(BIDI_OVERRIDE_REFERENCE, BIDI_OVERRIDE_REFERENCE), ("T-1\u{a0}", "T-1"), ("T\u{2013}2", "T\u{2013}2")]
+        {
             store_proposal(ledger, folder, stored).await;
             assert_eq!(found(&desk, stored).await["status"], "open");
             let settled = desk.settle(accept(written)).await;

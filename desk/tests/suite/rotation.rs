@@ -9,7 +9,7 @@ use client::party_file::{KeySource, PartyFile, write_policy_key};
 use client::testkit::{LocalLedger, Mishap};
 use client::verdict::{FixedKeys, ProofVerdict, ReceiptFile, verify_proof};
 use client::{AddressBook, ChangeOutcome, Consistency, Key, KeySigner, PolicyStatus, sign_policy_change};
-use desk::{Desk, DeskOptions, KeyFolder};
+use desk::{Desk, DeskOptions, KeyDirectory};
 use desk_engine::{DeskLocations, back_up};
 use ledger::Party;
 use ledger::policy::{Policy, Quorum, SignedPolicyChange};
@@ -283,7 +283,7 @@ fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
     fs::rename(folder.join("backup"), folder.join("restored")).unwrap();
     run_process(async {
         let options =
-            DeskOptions { keys: Arc::new(KeyFolder(folder.join("restored/keys"))), ..options(folder, "restored") };
+            DeskOptions { keys: Arc::new(KeyDirectory(folder.join("restored/keys"))), ..options(folder, "restored") };
         TestDesk::with(&ledger, options).await.unwrap().settle(pay("P", "1 USD")).await;
     });
 }

@@ -12,7 +12,7 @@ use crate::fixture::{TestDesk, changed, pay, run_process, texts};
 const DATABASE: &[u8] = include_bytes!("../cases/instructions-format-1/instructions.sqlite");
 const RESPONSES: &str = include_str!("../cases/instructions-format-1/responses.json");
 /// Old and new wording of the reasons, which are rendered when they are read. Stored history texts do not change.
-const REWORDED: [(&str, &str); 5] = [
+const REWORDED_REASONS: [(&str, &str); 5] = [
     ("a file of", "a file from"),
     ("has to approve", "must approve"),
     ("has kept it", "submitted it"),
@@ -42,7 +42,7 @@ fn instructions_of_format_1_open_with_their_holds_and_settings() {
             let path = format!("instructions/{}", before["reference"].as_str().unwrap());
             while desk.get(&path).await["local_only"] == true {}
             let reason = before["reason"].as_str().unwrap().to_owned();
-            let reason = REWORDED.iter().fold(reason, |text, (old, new)| text.replace(old, new));
+            let reason = REWORDED_REASONS.iter().fold(reason, |text, (old, new)| text.replace(old, new));
             // the advice after a backup has been reworded
             let reason = if before["reference"] == "BACKUP" { Value::Null } else { json!(reason) };
             assert_same(desk.get(&path).await, &changed(before, json!({ "reason": reason })));

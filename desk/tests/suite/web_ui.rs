@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::fixture::{TestDesk, pay, run_process, with_desk};
 
-const PAYMENT: &str = "action=pay&party=alice&counterparty=bob&deliver=1&deliver_asset=USD&reference=P";
+const PAYMENT_FORM: &str = "action=pay&party=alice&counterparty=bob&deliver=1&deliver_asset=USD&reference=P";
 
 pub(crate) async fn visit(desk: &TestDesk, path: &str, headers: &[(&str, &str)], form: Option<&str>) -> Response {
     let request =
@@ -39,7 +39,7 @@ fn a_session_has_the_rights_of_its_token_and_ends_with_it() {
         assert_eq!(visit(&desk, "/", &signed_in, None).await.status(), 200);
         assert_eq!(visit(&desk, "/v1/parties", &signed_in, None).await.status(), 401);
         for (path, form) in [
-            ("/new", PAYMENT),
+            ("/new", PAYMENT_FORM),
             ("/parties", "name=eve"),
             ("/assets", "issuer=bob&symbol=X"),
             ("/submit", "body=00"),
@@ -103,7 +103,7 @@ fn a_screen_or_a_form_refuses_what_it_does_not_know() {
             ("/?status=opne", None, "status"),
             ("/ledger?since=1", None, "since"),
         ] {
-            let form = more.map(|more| format!("{PAYMENT}{more}"));
+            let form = more.map(|more| format!("{PAYMENT_FORM}{more}"));
             let answer = visit(&desk, path, &[("cookie", &cookie)], form.as_deref()).await;
             assert_eq!(answer.status(), 400, "{path} {more:?}");
             assert!(text(answer).await.to_lowercase().contains(&named.to_lowercase()), "{path} {more:?}");
@@ -125,7 +125,7 @@ fn forms_come_only_from_the_page_and_sign_in_redirects_only_to_it() {
             ("origin", "http://desk:7800", 303),
             ("sec-fetch-site", "same-origin", 303),
         ] {
-            let answer = visit(&desk, "/new", &[("cookie", &cookie), (name, value)], Some(PAYMENT)).await;
+            let answer = visit(&desk, "/new", &[("cookie", &cookie), (name, value)], Some(PAYMENT_FORM)).await;
             assert_eq!(answer.status(), status, "{value}");
             assert!(!answer.headers()["content-security-policy"].to_str().unwrap().contains("unsafe"));
         }
@@ -176,7 +176,7 @@ fn the_page_warns_where_neither_ledger_nor_journal_remembers() {
             let cookie = cookie(&desk, &desk.token).await;
             let signed_in = [("cookie", cookie.as_str())];
             let search = text(visit(&desk, &format!("/?reference={reference}"), &signed_in, None).await).await;
-            let form = PAYMENT.replace("=P", &format!("={reference}")).replace("=1&", "=1.00&");
+            let form = PAYMENT_FORM.replace("=P", &format!("={reference}")).replace("=1&", "=1.00&");
             let sent = visit(&desk, "/new", &signed_in, Some(&form)).await;
             let shown = text(visit(&desk, sent.headers()["location"].to_str().unwrap(), &signed_in, None).await).await;
             for screen in [search, shown] {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
-use crate::mapping::{FileMapping, KnownNames, NamedMapping};
+use crate::mapping::{FileMapping, NameResolver, NamedMapping};
 use crate::number;
 
 /// The maximum number of parties offered when asking which party a file is for.
@@ -42,7 +42,7 @@ pub struct ReadingOptions {
     /// All saved mappings. If `mapping` is `None`, the mapping saved for the file's header is used.
     pub saved: Vec<NamedMapping>,
     /// The known names, used to detect parties and assets in unmapped columns.
-    pub names: Option<Arc<dyn KnownNames>>,
+    pub names: Option<Arc<dyn NameResolver>>,
     /// Whether the lines will be queued. A queued row may be an amendment and may have a priority and a last day. It
     /// acts only for its own party, unless it names both buyer and seller or is a swap.
     pub is_kept: bool,
@@ -124,12 +124,12 @@ pub struct FileQuestion {
     /// The option that resolves the ambiguity: `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
     pub option: &'static str,
     /// The possible interpretations.
-    pub readings: Vec<QuestionReading>,
+    pub readings: Vec<Interpretation>,
 }
 
 /// One possible interpretation of an ambiguous part of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuestionReading {
+pub struct Interpretation {
     /// The option value that selects this interpretation.
     pub answer: String,
     /// The meaning of the file's value under this interpretation.
@@ -144,7 +144,7 @@ impl FileQuestion {
         doubt: String,
         readings: impl IntoIterator<Item = (String, String)>,
     ) -> Self {
-        let readings = readings.into_iter().map(|(answer, meaning)| QuestionReading { answer, meaning }).collect();
+        let readings = readings.into_iter().map(|(answer, meaning)| Interpretation { answer, meaning }).collect();
         Self { line, column: String::new(), value: String::new(), doubt: Some(doubt), option, readings }
     }
 
@@ -165,7 +165,7 @@ impl FileQuestion {
 
 impl fmt::Display for FileQuestion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reading = |it: &QuestionReading| format!("{} ({}={})", it.meaning, self.option, it.answer);
+        let reading = |it: &Interpretation| format!("{} ({}={})", it.meaning, self.option, it.answer);
         write!(
             formatter,
             "{}: {}",
@@ -253,8 +253,7 @@ impl Convention {
             && one != other
             && self.first_ambiguous.is_none()
         {
-            let reading =
-                |(answer, it): (&str, &T)| QuestionReading { answer: answer.to_owned(), meaning: meaning(it) };
+            let reading = |(answer, it): (&str, &T)| Interpretation { answer: answer.to_owned(), meaning: meaning(it) };
             self.first_ambiguous = Some(FileQuestion {
                 line: value.line,
                 column: value.column.to_owned(),
@@ -386,7 +385,7 @@ impl Conventions {
     }
 
     pub(crate) fn questions(&self) -> Vec<FileQuestion> {
-        let reading = |name: &String| QuestionReading { answer: name.clone(), meaning: name.clone() };
+        let reading = |name: &String| Interpretation { answer: name.clone(), meaning: name.clone() };
         let party = self.first_without_party.filter(|_| self.owners.len() > 1).map(|line| FileQuestion {
             line,
             column: "party".to_owned(),

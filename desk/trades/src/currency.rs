@@ -46,7 +46,7 @@ const SHARED_SIGNS: [(&str, &str); 7] = [
     ("¢", ""),
 ];
 /// Codes for hundredths of a currency, such as `GBX` for pence, with the currency's ISO code.
-const HUNDREDTHS: [(&str, &str); 10] = [
+const SUBUNIT_CODES: [(&str, &str); 10] = [
     ("GBp", "GBP"),
     ("GBX", "GBP"),
     ("GBx", "GBP"),
@@ -71,7 +71,7 @@ const LOCAL_NAMES: &str = "\
 const LOCALES: &str = "\
     USD 409 en-US 540A; CAD 1009 en-CA C0C fr-CA; AUD C09 en-AU; NZD 1409 en-NZ; SGD 1004 4809 en-SG; MXN 80A es-MX; ARS 2C0A; CLP 340A; COP 240A; \
     UYU 380A; JPY 411 ja-JP; CNY 804 zh-CN; DKK 406 da-DK; NOK 414 814 nb-NO; SEK 41D sv-SE; ISK 40F; CHF 807 100C 810; INR 439 4009; PKR 420; ZAR 1C09 436";
-const CODES: &str =
+const WELL_KNOWN_CODES: &str =
     "USD EUR GBP JPY CHF CAD AUD NZD SEK NOK DKK PLN CZK HUF CNY CNH HKD SGD INR KRW BRL MXN ZAR ILS AED SAR";
 
 pub(crate) const fn is_sign(character: char) -> bool {
@@ -92,12 +92,12 @@ pub(crate) fn is_shared_sign(name: &str) -> bool {
 
 /// Returns the currency for a code that denotes hundredths, such as `GBP` for `GBX`.
 pub(crate) fn of_hundredths(name: &str) -> Option<&'static str> {
-    HUNDREDTHS.iter().find(|(unit, _)| *unit == name).map(|(_, code)| *code)
+    SUBUNIT_CODES.iter().find(|(unit, _)| *unit == name).map(|(_, code)| *code)
 }
 
 /// Returns whether `name` is recognisable as a currency without any other context.
 pub(crate) fn is_well_known(name: &str) -> bool {
-    name.len() <= 4 && (CODES.split(' ').any(|code| code == of_sign(name)) || of_hundredths(name).is_some())
+    name.len() <= 4 && (WELL_KNOWN_CODES.split(' ').any(|code| code == of_sign(name)) || of_hundredths(name).is_some())
 }
 
 /// Whether a sign or a name can stand for this asset.
@@ -141,5 +141,5 @@ fn entries(table: &'static str) -> impl Iterator<Item = (&'static str, &'static 
 /// Whether an asset's symbol is the ISO 4217 code of a well-known currency.
 #[must_use]
 pub fn is_currency_code(symbol: &str) -> bool {
-    CODES.split(' ').any(|code| code == symbol)
+    WELL_KNOWN_CODES.split(' ').any(|code| code == symbol)
 }

@@ -22,7 +22,7 @@ const MONTHS: [(&str, &[&str]); 12] = [
     ("December", &["dec", "dez", "déc", "dic"]),
 ];
 /// Words that are ignored in a date. Weekdays, recognised by their first three letters, are ignored too.
-const FILLERS: [&str; 8] = ["st", "nd", "rd", "th", "of", "de", "er", "the"];
+const FILLER_WORDS: [&str; 8] = ["st", "nd", "rd", "th", "of", "de", "er", "the"];
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
 /// A day, without a time zone.
@@ -75,7 +75,7 @@ impl fmt::Display for CalendarDay {
 /// Parses a date as day-first and as month-first. The two results are equal if the format is unambiguous.
 pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<CalendarDay>; 2], &'static str> {
     let text = without_time(text).to_lowercase();
-    let is_filler = |word: &&str| FILLERS.contains(word) || WEEKDAYS.iter().any(|day| word.starts_with(day));
+    let is_filler = |word: &&str| FILLER_WORDS.contains(word) || WEEKDAYS.iter().any(|day| word.starts_with(day));
     let numbers: Vec<&str> =
         text.split(|character: char| !character.is_ascii_digit()).filter(|part| !part.is_empty()).collect();
     let words =

@@ -33,19 +33,19 @@ mod xlsx_writer;
 mod statement;
 mod fault;
 
-pub use conventions::{BusinessZone, DateOrder, DecimalMark, FileQuestion, QuestionReading, ReadingOptions};
+pub use conventions::{BusinessZone, DateOrder, DecimalMark, FileQuestion, Interpretation, ReadingOptions};
 pub use csv_writer::{CsvCell, CsvWriter};
 pub use currency::is_currency_code;
 pub use date::CalendarDay;
 pub use fault::{LineFault, UnreadableFile};
 pub use iso::TooManyDigits;
 pub use line::{
-    CancelledInstruction, FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope,
+    AdditionalName, CancelledInstruction, FileLine, LineDue, LineOrder, MessageKeys, NameRole, QueuedTerms, TradeScope,
     WrittenAmount, WrittenInstruction, WrittenTrade,
 };
-pub use mapping::{FileMapping, HiddenRows, KnownNames, NamedMapping, NumberCells, TableReading};
-pub use outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, SettledAmounts, TradeDifference};
-pub use response::AnswerWriter;
+pub use mapping::{FileMapping, HiddenRows, NameResolver, NamedMapping, NumberCells, ReadingReport};
+pub use outcome::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, SettledAmounts, TradeDifference};
+pub use response::ResponseWriter;
 pub use review::{FileLines, FileQuestions, FileReview, ReviewFault, review};
 pub use statement::{StatementPage, WrittenAccount, WrittenBalance, WrittenHead, WrittenMovement, WrittenStatement};
 pub use table::ColumnMeaning;

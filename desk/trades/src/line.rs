@@ -22,12 +22,12 @@ pub struct FileLine {
     /// The additional identifiers of an ISO 20022 message. `None` for a table row.
     pub message: Option<MessageKeys>,
     /// The terms that apply if the line is queued.
-    pub kept: KeptTerms,
+    pub kept: QueuedTerms,
 }
 
 /// The additional terms of a line that apply when it is queued until it can settle.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct KeptTerms {
+pub struct QueuedTerms {
     /// The settlement date, even if it is today or in the past.
     pub date: Option<CalendarDay>,
     /// The settlement time in milliseconds since the Unix epoch, if the settlement date has a time and a time zone.
@@ -53,7 +53,7 @@ pub struct MessageKeys {
     /// Whether the quantity is a face amount. Both sides of the trade must agree on this.
     pub is_face_amount: bool,
     /// Other names in the message, which must identify the same parties and security as the order.
-    pub further_names: Vec<FurtherName>,
+    pub further_names: Vec<AdditionalName>,
     /// The id of the instructing party's safekeeping account or wallet.
     pub account: Option<String>,
     /// The instruction to cancel. Present for every cancellation message, even an invalid one.
@@ -76,20 +76,20 @@ pub struct CancelledInstruction {
 /// An additional name for a party or security in an order, such as a party's account. Checking that both names agree
 /// requires an address book.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FurtherName {
+pub struct AdditionalName {
     /// The path of the element that contains the name.
     pub field: String,
     /// The name as written in the element.
     pub name: String,
     /// The party or security that the name must identify.
-    pub thing: NamedThing,
+    pub thing: NameRole,
     /// Whether the name must be in the address book, because an unknown name could indicate a different destination.
     pub must_be_known: bool,
 }
 
 /// The role in an order that a name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NamedThing {
+pub enum NameRole {
     /// The instructing party.
     Party,
     /// The other party.

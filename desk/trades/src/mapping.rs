@@ -8,7 +8,7 @@ use crate::fault::quoted;
 use crate::table::{ColumnMeaning, header_keys, key_of};
 
 /// Resolves the party and asset names in a file. The caller provides the implementation.
-pub trait KnownNames: Debug + Send + Sync {
+pub trait NameResolver: Debug + Send + Sync {
     /// Returns an identifier that is the same for all names of a party, or `None` if the name is unknown.
     fn party(&self, name: &str) -> Option<String>;
 
@@ -170,7 +170,7 @@ impl FileMapping {
 
 /// A report of which table columns or message elements of a file were read, and with what meaning.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TableReading {
+pub struct ReadingReport {
     /// The headings that were read, each with its meaning.
     pub read: Vec<(String, &'static str)>,
     /// The headings that were not read.
@@ -188,7 +188,7 @@ pub struct TableReading {
 }
 
 /// Formats the report as one line without adding commas or semicolons, so that it needs no quoting in CSV.
-impl fmt::Display for TableReading {
+impl fmt::Display for ReadingReport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let read: Vec<String> = self.read.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
         let not_read = if self.not_read.is_empty() { "none".to_owned() } else { self.not_read.join(" | ") };

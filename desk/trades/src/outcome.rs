@@ -33,7 +33,7 @@ impl LineStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineReason {
     /// The settlement date is in the future.
-    Later,
+    FutureDate,
     /// The line is on hold.
     Held,
     /// The line is cancelled.
@@ -41,13 +41,13 @@ pub enum LineReason {
     /// The line's reference is already used for something else, or is unknown.
     Reference,
     /// The line's party has insufficient funds.
-    Lacks,
+    PartyInsufficientFunds,
     /// The counterparty has insufficient funds.
-    CounterpartyLacks,
+    CounterpartyInsufficientFunds,
     /// The counterparty instructed the same trade under a different reference.
     OtherReference,
     /// The counterparty instructed different terms.
-    Differs(TradeDifference),
+    Mismatch(TradeDifference),
 }
 
 /// The first difference between the two sides of a trade, from the perspective of the line's party.
@@ -77,7 +77,7 @@ pub enum TradeDifference {
 
 /// The status of a queued line that has not settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeptStatus {
+pub enum QueuedStatus {
     /// The instruction needs approval by a second user.
     AwaitingApproval,
     /// The instruction is on hold until it is released.
@@ -87,7 +87,7 @@ pub enum KeptStatus {
     /// The instruction is waiting for the counterparty's matching instruction.
     Unmatched,
     /// The instruction has insufficient funds, and settles when they arrive.
-    LackingFunds,
+    InsufficientFunds,
     /// Settlement is in progress.
     Settling,
     /// The instruction was cancelled.
@@ -96,14 +96,14 @@ pub enum KeptStatus {
     Expired,
 }
 
-impl KeptStatus {
+impl QueuedStatus {
     /// All statuses, in lifecycle order.
     pub const ALL: [Self; 8] = [
         Self::AwaitingApproval,
         Self::OnHold,
         Self::NotDue,
         Self::Unmatched,
-        Self::LackingFunds,
+        Self::InsufficientFunds,
         Self::Settling,
         Self::Cancelled,
         Self::Expired,
@@ -117,7 +117,7 @@ impl KeptStatus {
             Self::OnHold => "on hold",
             Self::NotDue => "not due",
             Self::Unmatched => "unmatched",
-            Self::LackingFunds => "lacking funds",
+            Self::InsufficientFunds => "lacking funds",
             Self::Settling => "settling",
             Self::Cancelled => "cancelled",
             Self::Expired => "expired",
@@ -127,9 +127,9 @@ impl KeptStatus {
 
 /// The details that the response file reports for a queued line that has not settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KeptOutcome {
+pub struct QueuedOutcome {
     /// The status of the queued instruction.
-    pub status: KeptStatus,
+    pub status: QueuedStatus,
     /// Whether the counterparty's matching instruction has been found. `None` if no match is required.
     pub is_matched: Option<bool>,
     /// Whether the hold or the shortfall of funds is on the counterparty's side.
@@ -142,7 +142,7 @@ pub struct LineOutcome {
     /// The status of the line.
     pub status: LineStatus,
     /// The queue status, if the line was queued. Takes precedence over `status`.
-    pub kept: Option<KeptOutcome>,
+    pub kept: Option<QueuedOutcome>,
     /// A description of how the line was interpreted, or the error message.
     pub detail: String,
     /// The error code.

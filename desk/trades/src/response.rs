@@ -26,26 +26,26 @@ impl FileReview {
 
     /// Creates a writer for the response file. The writer reads the source again, so that no line has to be held in
     /// memory.
-    pub fn answer<R: Read + Seek>(&self, source: R) -> Result<AnswerWriter<R>, UnreadableFile> {
+    pub fn answer<R: Read + Seek>(&self, source: R) -> Result<ResponseWriter<R>, UnreadableFile> {
         let start = match self.layout {
             Some(_) if self.form.has_byte_order_mark => "\u{feff}",
             Some(_) => "",
             None => &iso::answer_start(self.lines(), self.reading()),
         };
-        Ok(AnswerWriter { items: self.items(source)?, review: self.clone(), text: start.to_owned() })
+        Ok(ResponseWriter { items: self.items(source)?, review: self.clone(), text: start.to_owned() })
     }
 }
 
 /// Writes a response file, given one outcome per line in file order.
 #[derive(Debug)]
-pub struct AnswerWriter<R> {
+pub struct ResponseWriter<R> {
     items: FileItems<R>,
     review: FileReview,
     /// Buffered text that has not been written yet.
     text: String,
 }
 
-impl<R: Read> AnswerWriter<R> {
+impl<R: Read> ResponseWriter<R> {
     /// Writes the next line with its outcome, and the titles and empty rows before it.
     pub fn line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
         while self.copy_next(Some(outcome))? == Some(CopiedItem::Other) {

@@ -7,20 +7,20 @@ use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
 use crate::fault::UnreadableFile;
 use crate::iso::IsoMessages;
 use crate::line::FileLine;
-use crate::mapping::TableReading;
+use crate::mapping::ReadingReport;
 use crate::table::{self, TableLayout, TableRows};
-use crate::text::{TextForm, TextReader};
+use crate::text::{TextFormat, TextReader};
 use crate::workbook::Workbook;
 
 /// The result of scanning a whole file without finding an ambiguity. Valid only for the bytes that were scanned.
 #[derive(Debug, Clone)]
 pub struct FileReview {
-    pub(crate) form: TextForm,
+    pub(crate) form: TextFormat,
     /// The layout of the table, or `None` for an ISO 20022 file.
     pub(crate) layout: Option<TableLayout>,
     pub(crate) conventions: Conventions,
     pub(crate) lines: u64,
-    pub(crate) reading: Option<TableReading>,
+    pub(crate) reading: Option<ReadingReport>,
 }
 
 /// The reason why a file failed its review.
@@ -41,7 +41,7 @@ pub struct FileQuestions {
     /// new questions.
     pub questions: Vec<FileQuestion>,
     /// The provisional interpretation of the columns, if the file has a header.
-    pub reading: Option<TableReading>,
+    pub reading: Option<ReadingReport>,
 }
 
 impl fmt::Display for FileQuestions {
@@ -56,7 +56,7 @@ impl fmt::Display for FileQuestions {
 /// Fails if the file is not a trade file, is corrupt, or has an ambiguous value that neither the rest of the file nor
 /// an option resolves.
 pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<FileReview, ReviewFault> {
-    let form = TextForm::of(&mut source)?;
+    let form = TextFormat::of(&mut source)?;
     if !form.is_markup {
         return table::examine(source, form, options);
     }
@@ -94,7 +94,7 @@ impl Workbook {
 impl FileReview {
     /// Returns the report of how the file's columns or elements are interpreted.
     #[must_use]
-    pub const fn reading(&self) -> Option<&TableReading> {
+    pub const fn reading(&self) -> Option<&ReadingReport> {
         self.reading.as_ref()
     }
 

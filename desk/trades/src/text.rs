@@ -14,7 +14,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 
 /// The character encoding, byte order mark and line ending of a file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TextForm {
+pub(crate) struct TextFormat {
     encoding: &'static Encoding,
     pub(crate) has_byte_order_mark: bool,
     pub(crate) line_end: &'static str,
@@ -23,7 +23,7 @@ pub(crate) struct TextForm {
     sheet: Option<(u64, u64)>,
 }
 
-impl TextForm {
+impl TextFormat {
     /// Detects the format. Reads the whole file, because even the last byte can show that it is not UTF-8.
     pub(crate) fn of(source: &mut (impl Read + Seek)) -> Result<Self, UnreadableFile> {
         let mut start = Vec::new();
@@ -127,7 +127,7 @@ pub(crate) struct TextReader<R> {
 }
 
 impl<R: Read + Seek> TextReader<R> {
-    pub(crate) fn new(mut source: R, form: &TextForm) -> io::Result<Self> {
+    pub(crate) fn new(mut source: R, form: &TextFormat) -> io::Result<Self> {
         let (start, end) = form.sheet.unwrap_or((0, u64::MAX));
         source.seek(SeekFrom::Start(start))?;
         let source = source.take(end - start);

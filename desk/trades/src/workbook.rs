@@ -22,7 +22,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use archive::WorkbookArchive;
 use sheets::SheetWriter;
 
-pub(crate) use sheets::{CellKind, HIDDEN_ROW, MergedCells, UnpackedSheet, take_kind};
+pub(crate) use sheets::{CellKind, HIDDEN_ROW_MARKER, MergedCells, UnpackedSheet, take_kind};
 
 use crate::fault::UnreadableFile;
 
@@ -30,9 +30,9 @@ const MIB: u64 = 1024 * 1024;
 /// The maximum size of an xlsx or ods file, in bytes.
 const PACKED_BYTES_MAX: u64 = 256 * MIB;
 /// A workbook unpacks to at most this many times its size. Deflate reaches 1,000.
-const EXPANSION_MAX: u64 = 200;
+const EXPANSION_RATIO_MAX: u64 = 200;
 /// The lower and upper bounds of the limit on a workbook's unpacked size, in bytes.
-const UNPACKED_BYTES: (u64, u64) = (16 * MIB, 2048 * MIB);
+const UNPACKED_BYTES_BOUNDS: (u64, u64) = (16 * MIB, 2048 * MIB);
 
 /// A named limit on the size of workbooks.
 #[derive(Debug, Clone, Copy)]
@@ -52,16 +52,16 @@ pub fn workbook_limits() -> Vec<WorkbookLimit> {
     let limits = [
         ("workbook_bytes_max", "Size of an xlsx or ods file", size(PACKED_BYTES_MAX)),
         ("workbook_xls_bytes_max", "Size of an xls file", size(xls::FILE_BYTES_MAX)),
-        ("workbook_unpacked_bytes_max", "Unpacked size", size(UNPACKED_BYTES.1)),
+        ("workbook_unpacked_bytes_max", "Unpacked size", size(UNPACKED_BYTES_BOUNDS.1)),
         (
             "workbook_expansion_max",
             "Unpacked size above 16 MiB, in multiples of the file's size",
-            size(EXPANSION_MAX),
+            size(EXPANSION_RATIO_MAX),
         ),
         (
             "workbook_shared_bytes_max",
             "Distinct strings in an xlsx file (held in memory)",
-            xlsx::SHARED_BYTES_MAX,
+            xlsx::SHARED_STRINGS_BYTES_MAX,
         ),
         ("workbook_xls_cells_max", "Cells per sheet in an xls file (held in memory)", xls::CELLS_MAX),
         ("workbook_sheets_max", "Sheets", sheets::SHEETS_MAX),
@@ -94,7 +94,8 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
         return Err(too_large("it is larger than 256 MiB"));
     }
     source.rewind()?;
-    let unpacked_max = bytes.saturating_mul(EXPANSION_MAX).clamp(UNPACKED_BYTES.0, UNPACKED_BYTES.1);
+    let unpacked_max =
+        bytes.saturating_mul(EXPANSION_RATIO_MAX).clamp(UNPACKED_BYTES_BOUNDS.0, UNPACKED_BYTES_BOUNDS.1);
     let mut writer = SheetWriter::new(&mut text, unpacked_max);
     if is_zip {
         let mut archive = WorkbookArchive::open(source, unpacked_max)?;

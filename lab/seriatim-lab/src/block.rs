@@ -43,7 +43,7 @@ pub enum BlockFault {
 
 /// A planned transaction, with the transactions that must commit before it.
 #[derive(Debug, Clone)]
-pub struct Planned {
+pub struct PlannedTransaction {
     /// The signed transaction.
     pub transaction: SignedTransaction,
     /// The transactions that create this transaction's inputs, as indexes into [`BlockPlan::transactions`].
@@ -56,7 +56,7 @@ pub struct BlockPlan {
     /// The transactions that issue the outputs of earlier blocks. They must all commit first, in any order.
     pub funding: Vec<SignedTransaction>,
     /// The block's transactions, in its order.
-    pub transactions: Vec<Planned>,
+    pub transactions: Vec<PlannedTransaction>,
     /// The asset that stands for bitcoin.
     pub asset: AssetType,
     /// The total supply at the end.
@@ -174,7 +174,7 @@ struct BlockPlanner<C> {
     asset: AssetType,
     held: BTreeMap<OutPoint, PlannedOutput>,
     funding: Vec<SignedTransaction>,
-    transactions: Vec<Planned>,
+    transactions: Vec<PlannedTransaction>,
     supply: Quantity,
 }
 
@@ -354,7 +354,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
     }
 
     fn push(&mut self, transaction: SignedTransaction, parents: Vec<usize>) -> usize {
-        self.transactions.push(Planned { transaction, parents });
+        self.transactions.push(PlannedTransaction { transaction, parents });
         self.transactions.len() - 1
     }
 }

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use client::strategy::{Cost, CostModel, WorkClock};
-use node::gateway::Delays;
+use node::gateway::SubmissionDelays;
 use tokio::time::Instant;
 
 /// Computes how long a gateway delays each submission under a cost model.
@@ -21,7 +21,7 @@ impl ModelledCosts {
     }
 }
 
-impl Delays for ModelledCosts {
+impl SubmissionDelays for ModelledCosts {
     fn due(&self, members: &[Bytes]) -> Instant {
         let now = self.begun.elapsed();
         let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);

@@ -14,10 +14,10 @@ use std::time::Duration;
 use anyhow::Context;
 use bench::load::{Arrivals, trade};
 use bench::meter::Meter;
-use bench::processes::{Watched, disk_bytes, usage};
+use bench::processes::{MonitoredProcess, disk_bytes, usage};
 use bench::report::{Latency, Report, number, whole};
 use bench::schedule::Schedule;
-use bench::trade::{Market, Steps, TradeOptions, Traded};
+use bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
 use client::Client;
 use launcher::{LocalCluster, LocalOptions};
 use ledger::TransactionId;
@@ -34,11 +34,11 @@ use readers::{ReaderReport, Readers};
 use report::{EnduranceReport, ResourceSample};
 
 /// The default offered load, as a fraction of the measured peak throughput.
-const LOAD_SHARE: f64 = 0.5;
+const PEAK_LOAD_FRACTION: f64 = 0.5;
 /// The resolution with which pauses are measured.
-const TICK: Duration = Duration::from_millis(20);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the ledger is filled between two checks of its size.
-const FILL_STEP: Duration = Duration::from_secs(3);
+const FILL_STEP_DURATION: Duration = Duration::from_secs(3);
 const WARM_UP: Duration = Duration::from_secs(3);
 
 /// The settings of an endurance run, such as the ledger size and the duration.
@@ -98,7 +98,7 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
     bar.set_length(plan.fill_bytes);
     let mut history = Vec::new();
     while report.filled_bytes < plan.fill_bytes {
-        let (meter, transactions) = closed_loop(&clients, 32, 200, FILL_STEP).await?;
+        let (meter, transactions) = closed_loop(&clients, 32, 200, FILL_STEP_DURATION).await?;
         history.extend(transactions);
         report.filled_settlements += meter.settlements.load(Ordering::Relaxed);
         report.filled_bytes = ledger_bytes(&cluster, 0);
@@ -115,7 +115,7 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         let peak = number(seconds.iter().map(|second| second.settlements).sum()) / plan.period().as_secs_f64();
         report.peak = Some(peak);
         proved(&clients[0]).await?;
-        u32::try_from(whole(peak * LOAD_SHARE))?
+        u32::try_from(whole(peak * PEAK_LOAD_FRACTION))?
     };
 
     if !plan.readers.duration.is_zero() {
@@ -168,7 +168,7 @@ async fn run_with_readers(
     readers.stop(meter.settlement_latencies(usize::try_from(plan.period().as_secs())?))
 }
 
-fn succeeded(traded: Traded) -> anyhow::Result<Traded> {
+fn succeeded(traded: TradingSummary) -> anyhow::Result<TradingSummary> {
     match traded.problems.first() {
         Some(problem) => anyhow::bail!("{problem}"),
         None => Ok(traded),
@@ -181,7 +181,7 @@ fn open_loop(
     clients: &[Client],
     rate: u32,
     length: Duration,
-) -> anyhow::Result<(Arc<Meter>, Instant, JoinHandle<Traded>)> {
+) -> anyhow::Result<(Arc<Meter>, Instant, JoinHandle<TradingSummary>)> {
     let arrivals =
         Arrivals::OpenLoop(Schedule::new(rate, 1).context("nothing settled while measuring peak throughput")?);
     let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
@@ -197,7 +197,7 @@ async fn market_for(client: &Client, rate: u32) -> anyhow::Result<Market> {
 async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
     let options = TradeOptions {
         pairs,
-        steps: Steps::Two,
+        steps: SettlementSteps::Two,
         settlements_per_transaction,
         hot: false,
         policies: None,
@@ -258,7 +258,7 @@ async fn run_under_load(
 /// Records the longest time without a settlement, and the memory and disk of every process.
 async fn observe(
     meter: &Meter,
-    watched: &watch::Receiver<Vec<Watched>>,
+    watched: &watch::Receiver<Vec<MonitoredProcess>>,
     begin: Instant,
     report: &mut EnduranceReport,
 ) -> Infallible {
@@ -266,7 +266,7 @@ async fn observe(
     bar.set_length(report.seconds);
     let (mut settled, mut last_settlement, mut sample_due) = (0, begin, begin);
     loop {
-        sleep(TICK).await;
+        sleep(PAUSE_POLL_INTERVAL).await;
         let (seconds, pause) = (begin.elapsed().as_secs_f64(), last_settlement.elapsed().as_secs_f64());
         if pause > report.longest_pause_seconds {
             (report.longest_pause_seconds, report.longest_pause_at) = (pause, seconds);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use criterion::Criterion;
 
-pub use prove::{Case, ProveOptions, block_graph, prove};
+pub use prove::{ProveCase, ProveOptions, block_graph, prove};
 
 /// Number of samples per measurement.
 const SAMPLES: usize = 30;

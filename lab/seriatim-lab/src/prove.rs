@@ -108,7 +108,7 @@ pub struct ProveRow {
 
 /// A measurement of an older prover on this class of machine. It used a fresh solver, and weaker constraints.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct OlderFigure {
+pub struct OlderProverTiming {
     /// Number of transactions.
     pub transactions: usize,
     /// The running time in seconds, until the prover finished or was stopped.
@@ -118,16 +118,16 @@ pub struct OlderFigure {
 }
 
 /// The times that an older prover took for one batch. That prover starts a new solver for each batch and has no cache.
-pub const OLDER: [OlderFigure; 3] = [
-    OlderFigure { transactions: 100, seconds: 0.306, finished: true },
-    OlderFigure { transactions: 200, seconds: 1.53, finished: true },
-    OlderFigure { transactions: 1_000, seconds: 120.0, finished: false },
+pub const OLDER_PROVER_TIMINGS: [OlderProverTiming; 3] = [
+    OlderProverTiming { transactions: 100, seconds: 0.306, finished: true },
+    OlderProverTiming { transactions: 200, seconds: 1.53, finished: true },
+    OlderProverTiming { transactions: 1_000, seconds: 120.0, finished: false },
 ];
 
 /// A linear fit of proving time to the number of transactions (seconds = constant + slope · transactions) that
 /// minimises the squared relative errors.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Fit {
+pub struct TimeFit {
     /// The proving mode that was measured.
     pub proving_mode: ProvingMode,
     /// Microseconds for each additional transaction.
@@ -187,11 +187,11 @@ pub struct ProveReport {
     /// One row for each measurement.
     pub rows: Vec<ProveRow>,
     /// For each fitted proving mode, how time grows with the number of transactions.
-    pub fits: Vec<Fit>,
+    pub fits: Vec<TimeFit>,
     /// How memory use grows with the number of transactions.
     pub memory_fit: Option<MemoryFit>,
     /// The older prover's measurements.
-    pub older: [OlderFigure; 3],
+    pub older: [OlderProverTiming; 3],
     /// The results for a block, if one was given.
     pub block: Option<BlockResults>,
     /// The results for recorded evidence, if it was given.
@@ -223,7 +223,7 @@ impl ProveReport {
     }
 }
 
-/// Growth of memory with the number of transactions, fitted like [`Fit`].
+/// Growth of memory with the number of transactions, fitted like [`TimeFit`].
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct MemoryFit {
     /// The memory needed for each additional transaction, in bytes. Includes the transaction's evidence, its share of
@@ -237,8 +237,8 @@ pub struct MemoryFit {
 
 /// Fits a line to points of (transactions, seconds); `None` if there are too few.
 #[must_use]
-pub fn fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<Fit> {
-    line(points).map(|(line, largest_deviation_percent)| Fit {
+pub fn fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<TimeFit> {
+    line(points).map(|(line, largest_deviation_percent)| TimeFit {
         proving_mode,
         micros_per_transaction: line.slope * 1e6,
         constant_micros: line.at_zero * 1e6,

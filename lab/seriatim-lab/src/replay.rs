@@ -16,7 +16,7 @@ use bench::meter::Meter;
 
 /// The order in which a block's transactions are submitted, and by how many clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum ReplayOrder {
     /// One client, in the block's order.
     Block,
     /// Several clients, each with a share of the shuffled transactions.
@@ -40,7 +40,7 @@ pub struct BlockReplay {
 }
 
 /// Replays the plan over these connections.
-pub async fn replay(connections: &[Client], plan: &BlockPlan, order: Order, meter: &Arc<Meter>) -> BlockReplay {
+pub async fn replay(connections: &[Client], plan: &BlockPlan, order: ReplayOrder, meter: &Arc<Meter>) -> BlockReplay {
     let submitters: Vec<(Client, Submitter)> = connections
         .iter()
         .map(|client| (client.clone(), Submitter::start(client, SubmitterOptions::default())))
@@ -80,14 +80,14 @@ impl BlockReplay {
 fn workers(
     submitters: &[(Client, Submitter)],
     plan: &BlockPlan,
-    order: Order,
+    order: ReplayOrder,
     meter: &Arc<Meter>,
 ) -> Vec<tokio::task::JoinHandle<Vec<CommitResult>>> {
     let done: Arc<Vec<watch::Sender<bool>>> =
         Arc::new(plan.transactions.iter().map(|_| watch::Sender::new(false)).collect());
     let shares = match order {
-        Order::Block => vec![(0..plan.transactions.len()).collect()],
-        Order::Shuffled { clients, seed } => shuffled(plan.transactions.len(), clients, seed),
+        ReplayOrder::Block => vec![(0..plan.transactions.len()).collect()],
+        ReplayOrder::Shuffled { clients, seed } => shuffled(plan.transactions.len(), clients, seed),
     };
     let start = |(number, share): (usize, Vec<usize>)| {
         let (client, submitter) = submitters[number % submitters.len()].clone();

@@ -8,13 +8,13 @@ use serde::Serialize;
 use bench::report::Report;
 
 /// Offered loads, in percent of the rate that a closed loop reaches.
-const OFFERED_PERCENT: [u32; 6] = [25, 50, 75, 100, 150, 200];
+const OFFERED_LOADS_PERCENT: [u32; 6] = [25, 50, 75, 100, 150, 200];
 /// The upper limit of the concurrency sweep, which doubles the number of settlements in flight with each run.
 const IN_FLIGHT_MAX: u32 = 4_096;
 /// The numbers of voting nodes to measure. An even number tolerates no more failures than the odd number below it.
-const NODES: [u8; 5] = [1, 2, 3, 4, 5];
+const NODE_COUNTS: [u8; 5] = [1, 2, 3, 4, 5];
 /// The numbers of validator processes to measure. With zero validators, the nodes validate transactions themselves.
-const VALIDATORS: [u8; 5] = [0, 1, 2, 3, 4];
+const VALIDATOR_COUNTS: [u8; 5] = [0, 1, 2, 3, 4];
 
 /// The parameter that a run varies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -51,7 +51,7 @@ pub struct ScaleStep {
 
 /// The results of one run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Point {
+pub struct SweepPoint {
     /// The parameter that this run varied.
     pub sweep: Sweep,
     /// The report of the run.
@@ -67,7 +67,7 @@ pub struct ScaleReport {
     /// Settlements per second that the closed loop reached.
     pub capacity_settlements_per_second: f64,
     /// The runs, in the order in which they were made.
-    pub points: Vec<Point>,
+    pub points: Vec<SweepPoint>,
 }
 
 /// Returns the runs of all sweeps, with the given cluster size as the baseline. The first run measures the capacity,
@@ -75,11 +75,12 @@ pub struct ScaleReport {
 #[must_use]
 pub fn steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
     let capacity = ScaleStep { sweep: Sweep::Capacity, nodes, validators };
-    let offered =
-        OFFERED_PERCENT.into_iter().map(|percent| ScaleStep { sweep: Sweep::OfferedLoad { percent }, ..capacity });
-    let by_nodes = NODES.into_iter().map(|nodes| ScaleStep { sweep: Sweep::Nodes, nodes, validators });
+    let offered = OFFERED_LOADS_PERCENT
+        .into_iter()
+        .map(|percent| ScaleStep { sweep: Sweep::OfferedLoad { percent }, ..capacity });
+    let by_nodes = NODE_COUNTS.into_iter().map(|nodes| ScaleStep { sweep: Sweep::Nodes, nodes, validators });
     let by_validators =
-        VALIDATORS.into_iter().map(|validators| ScaleStep { sweep: Sweep::Validators, nodes, validators });
+        VALIDATOR_COUNTS.into_iter().map(|validators| ScaleStep { sweep: Sweep::Validators, nodes, validators });
     let in_flight =
         (0..=IN_FLIGHT_MAX.ilog2()).map(|power| ScaleStep { sweep: Sweep::InFlight { pairs: 1 << power }, ..capacity });
     std::iter::once(capacity).chain(offered).chain(by_nodes).chain(by_validators).chain(in_flight).collect()
@@ -105,7 +106,7 @@ impl ScaleReport {
         if step.sweep == Sweep::Capacity {
             self.capacity_settlements_per_second = report.settlements_per_second;
         }
-        self.points.push(Point { sweep: step.sweep, report });
+        self.points.push(SweepPoint { sweep: step.sweep, report });
     }
 
     /// Returns the report of the capacity run, or `None` if that run has not finished.

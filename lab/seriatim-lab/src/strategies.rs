@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use client::strategy::StrategyConfig;
 
-use sizes::Sizes;
+use sizes::SizeDistribution;
 
 /// The load and the strategy of one measurement.
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ pub struct Scenario {
     /// How settlement requests arrive over time.
     pub load: ArrivalPattern,
     /// The quantity of stock that each settlement sells.
-    pub sizes: Sizes,
+    pub sizes: SizeDistribution,
 }
 
 /// How settlement requests arrive over time.
@@ -51,7 +51,7 @@ pub enum ArrivalPattern {
     },
     /// A closed loop with a fixed number of requests in flight. A new request starts when an earlier one has been
     /// proposed and settled.
-    Closed {
+    ClosedLoop {
         /// Number of requests in flight.
         in_flight: usize,
         /// Time before the measurement, excluded from every figure.
@@ -60,7 +60,7 @@ pub enum ArrivalPattern {
         length: Duration,
     },
     /// An open loop: requests arrive at a fixed rate, regardless of responses.
-    Open {
+    OpenLoop {
         /// Settlements per second.
         rate: u32,
         /// Time before the measurement, excluded from every figure.
@@ -76,7 +76,7 @@ impl Scenario {
     #[must_use]
     pub fn new(name: impl Into<String>, strategy: StrategyConfig, load: ArrivalPattern) -> Self {
         let proposals = batch_of(&strategy);
-        Self { name: name.into(), strategy, parties: 1, proposals, load, sizes: Sizes::One }
+        Self { name: name.into(), strategy, parties: 1, proposals, load, sizes: SizeDistribution::One }
     }
 
     /// Sets the number of hot parties.
@@ -87,7 +87,7 @@ impl Scenario {
 
     /// Sets the distribution of the quantities sold.
     #[must_use]
-    pub fn with_sizes(self, sizes: Sizes) -> Self {
+    pub fn with_sizes(self, sizes: SizeDistribution) -> Self {
         Self { sizes, ..self }
     }
 

@@ -28,31 +28,31 @@ use bench::report::{Latency, count, number};
 use bench::trade::TradeFault;
 
 /// The batch sizes, in transactions, at which dependency analysis is measured.
-const ANALYSED: [usize; 5] = [10, 100, 1_000, 10_000, 100_000];
+const ANALYSIS_BATCH_SIZES: [usize; 5] = [10, 100, 1_000, 10_000, 100_000];
 /// The conflict rates to measure: the percentage of transactions that spend an output created by another transaction in
 /// the batch.
 const CONFLICT_PERCENT: [usize; 3] = [0, 5, 50];
 /// Each analysis is repeated until this many transactions are analysed in total; the fastest run counts.
-const ANALYSED_IN_ALL: usize = 400_000;
+const ANALYSED_TRANSACTIONS_TOTAL: usize = 400_000;
 /// Batch sizes for the measurement of throughput.
-const BATCHES: [usize; 4] = [10, 100, 1_000, 10_000];
+const THROUGHPUT_BATCH_SIZES: [usize; 4] = [10, 100, 1_000, 10_000];
 /// How long the proof of a batch may take.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two queries for the progress of proofs.
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Batch sizes for the comparison of parallel and serial.
-const AGAINST_SERIAL: [usize; 3] = [50, 100, 200];
+const SERIAL_COMPARISON_BATCH_SIZES: [usize; 3] = [50, 100, 200];
 /// The number of transactions submitted one at a time to measure latency.
-const SINGLE: usize = 300;
+const LATENCY_SAMPLE_COUNT: usize = 300;
 
 /// Measures the dependency analysis alone, by number of transactions and percentage of conflicts.
 pub fn dependency_analysis(report: &mut StrategiesReport) {
     for percent in CONFLICT_PERCENT {
         let mut points = Vec::new();
-        for transactions in ANALYSED {
+        for transactions in ANALYSIS_BATCH_SIZES {
             let batch = named_effects(transactions, percent);
             let named: Vec<(TransactionId, &Effects)> = batch.iter().map(|(id, effects)| (*id, effects)).collect();
-            let repeats = (ANALYSED_IN_ALL / transactions).clamp(3, 1_000);
+            let repeats = (ANALYSED_TRANSACTIONS_TOTAL / transactions).clamp(3, 1_000);
             let time = |_| {
                 let begun = Instant::now();
                 black_box(Dependencies::of(black_box(&named)));
@@ -109,23 +109,23 @@ async fn burst(
     strategy: StrategyConfig,
     size: usize,
     report: &mut StrategiesReport,
-) -> Result<Burst, ScenarioFault> {
+) -> Result<BurstTiming, ScenarioFault> {
     let scenario = Scenario::new(name, strategy, ArrivalPattern::Burst { count: size }).with_proposals(50);
     let measured = run(testbed, &scenario).await?;
-    let burst = Burst { seconds: measured.burst_seconds, ended: measured.burst_ended };
+    let burst = BurstTiming { seconds: measured.burst_seconds, ended: measured.burst_ended };
     report.add(measured);
     Ok(burst)
 }
 
 /// The timing of a completed burst of settlements.
 #[derive(Debug, Clone, Copy)]
-struct Burst {
+struct BurstTiming {
     /// Time from the first request to the last outcome.
     seconds: f64,
     ended: Option<tokio::time::Instant>,
 }
 
-impl Burst {
+impl BurstTiming {
     /// Waits until the burst's attestation is in the ledger, and returns the seconds elapsed since the first request.
     async fn proved(&self, client: &Client) -> Result<f64, Problem> {
         let batch = client.head(Consistency::Linearizable).await?.head.batch;
@@ -149,7 +149,7 @@ impl Burst {
 /// If the ledger refuses a setup transaction, or no prover attests the batch.
 pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     let (mut points, mut to_proof) = (Vec::new(), Vec::new());
-    for size in BATCHES {
+    for size in THROUGHPUT_BATCH_SIZES {
         let burst = burst(testbed, format!("batch of {size}"), parallel(), size, report).await?;
         let (rate, proved) = (count(size) / burst.seconds, count(size) / burst.proved(&testbed.buyers).await?);
         let label = "throughput";
@@ -180,7 +180,7 @@ pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> 
 
 /// Measures batches in parallel, and the same settlements one after another.
 pub async fn against_serial(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
-    for size in AGAINST_SERIAL {
+    for size in SERIAL_COMPARISON_BATCH_SIZES {
         let together = burst(testbed, format!("{size} in parallel"), parallel(), size, report).await?.seconds;
         let one_by_one =
             burst(testbed, format!("{size} one by one"), StrategyConfig::Serial, size, report).await?.seconds;
@@ -221,7 +221,7 @@ pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) ->
     for (label, batched) in [("a call each", false), ("through the pipeline", true)] {
         let mut histogram =
             Histogram::<u64>::new_with_max(600_000_000, 3).expect("the bounds are constants that are allowed");
-        for _ in 0..SINGLE {
+        for _ in 0..LATENCY_SAMPLE_COUNT {
             let mut transfer = client.begin().await?;
             transfer.spend_all(&held).transfer(key.party(), key.party(), asset, Quantity::new(1_000));
             let signed = transfer.prepare().map_err(TradeFault::from)?.sign(&key).map_err(TradeFault::from)?;
@@ -269,7 +269,8 @@ pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) ->
 /// Never: the strategies' names are valid.
 pub async fn settlement_latency(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     let label = "latency of one settlement";
-    let load = ArrivalPattern::Closed { in_flight: 1, warm_up: Duration::from_secs(1), length: Duration::from_secs(3) };
+    let load =
+        ArrivalPattern::ClosedLoop { in_flight: 1, warm_up: Duration::from_secs(1), length: Duration::from_secs(3) };
     let mut found = Vec::new();
     for name in ["serial", "batching:50"] {
         let measured = run(testbed, &Scenario::new(name, name.parse().expect("a strategy"), load)).await?;
@@ -306,7 +307,7 @@ pub async fn saturated(
     length: Duration,
     report: &mut StrategiesReport,
 ) -> Result<f64, ScenarioFault> {
-    let load = ArrivalPattern::Closed { in_flight: 512, warm_up: Duration::from_secs(1), length };
+    let load = ArrivalPattern::ClosedLoop { in_flight: 512, warm_up: Duration::from_secs(1), length };
     let measured = run(testbed, &Scenario::new(name, parallel(), load)).await?;
     let rate = measured.settlements_per_second;
     report.add(measured);

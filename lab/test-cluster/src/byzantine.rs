@@ -123,7 +123,8 @@ async fn start_validator(service: Arc<dyn Service>, ledger: &str, key: &Key, nod
 /// calls. Returns the proxy's address.
 pub async fn start_lying_node(node: &str, lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static) -> String {
     let channel = Channel::from_shared(format!("http://{node}")).unwrap().connect_lazy();
-    let liar = ProofsServer::new(LyingEvidence { node: ProofsClient::new(channel.clone()), lie: Arc::new(lie) });
+    let liar =
+        ProofsServer::new(FalsifyingProofsService { node: ProofsClient::new(channel.clone()), lie: Arc::new(lie) });
     let forward = move |request: axum::extract::Request| {
         let channel = channel.clone();
         async move { channel.oneshot(request.map(tonic::body::Body::new)).await.map_err(|fault| fault.to_string()) }
@@ -143,19 +144,22 @@ pub fn replacing(real: Signature, served: Signature) -> impl Fn(&mut BatchRecord
     }
 }
 
-struct LyingEvidence {
+struct FalsifyingProofsService {
     node: ProofsClient<Channel>,
     lie: Arc<dyn Fn(&mut BatchRecord) + Send + Sync>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type GrpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl Proofs for LyingEvidence {
+impl Proofs for FalsifyingProofsService {
     type WatchEvidenceStream = BoxStream<'static, Result<wire::BatchEvidence, Status>>;
     type WatchAttestationsStream = BoxStream<'static, Result<wire::NumberedAttestation, Status>>;
 
-    async fn watch_evidence(&self, request: Request<wire::WatchEvidenceRequest>) -> Answer<Self::WatchEvidenceStream> {
+    async fn watch_evidence(
+        &self,
+        request: Request<wire::WatchEvidenceRequest>,
+    ) -> GrpcResult<Self::WatchEvidenceStream> {
         let lie = Arc::clone(&self.lie);
         let evidence = self.node.clone().watch_evidence(request.into_inner()).await?.into_inner().map(move |message| {
             let message = message?;
@@ -169,41 +173,44 @@ impl Proofs for LyingEvidence {
     async fn submit_attestation(
         &self,
         _: Request<wire::SubmitAttestationRequest>,
-    ) -> Answer<wire::SubmitAttestationResponse> {
+    ) -> GrpcResult<wire::SubmitAttestationResponse> {
         unreachable!("this call is forwarded to the node")
     }
 
-    async fn get_attestation(&self, _: Request<wire::GetAttestationRequest>) -> Answer<wire::GetAttestationResponse> {
+    async fn get_attestation(
+        &self,
+        _: Request<wire::GetAttestationRequest>,
+    ) -> GrpcResult<wire::GetAttestationResponse> {
         unreachable!("this call is forwarded to the node")
     }
 
     async fn list_attestations(
         &self,
         _: Request<wire::ListAttestationsRequest>,
-    ) -> Answer<wire::ListAttestationsResponse> {
+    ) -> GrpcResult<wire::ListAttestationsResponse> {
         unreachable!("this call is forwarded to the node")
     }
 
     async fn watch_attestations(
         &self,
         _: Request<wire::WatchAttestationsRequest>,
-    ) -> Answer<Self::WatchAttestationsStream> {
+    ) -> GrpcResult<Self::WatchAttestationsStream> {
         unreachable!("this call is forwarded to the node")
     }
 
-    async fn get_coverage(&self, _: Request<wire::GetProofStatusRequest>) -> Answer<wire::Coverage> {
+    async fn get_coverage(&self, _: Request<wire::GetProofStatusRequest>) -> GrpcResult<wire::Coverage> {
         unreachable!("this call is forwarded to the node")
     }
 
-    async fn get_subtrees(&self, _: Request<wire::GetSubtreesRequest>) -> Answer<wire::GetSubtreesResponse> {
+    async fn get_subtrees(&self, _: Request<wire::GetSubtreesRequest>) -> GrpcResult<wire::GetSubtreesResponse> {
         unreachable!("this call is forwarded to the node")
     }
 
-    async fn report_prover(&self, _: Request<wire::ProverReport>) -> Answer<wire::AdminResponse> {
+    async fn report_prover(&self, _: Request<wire::ProverReport>) -> GrpcResult<wire::AdminResponse> {
         unreachable!("this call is forwarded to the node")
     }
 
-    async fn get_proof_status(&self, _: Request<wire::GetProofStatusRequest>) -> Answer<wire::ProofStatus> {
+    async fn get_proof_status(&self, _: Request<wire::GetProofStatusRequest>) -> GrpcResult<wire::ProofStatus> {
         unreachable!("this call is forwarded to the node")
     }
 }

@@ -15,7 +15,7 @@ use proto::wire::ledger_client::LedgerClient;
 use seams::Address;
 use sequencer::NodeId;
 use tempfile::TempDir;
-use tls::{Authority, Issued, Role};
+use tls::{Authority, IssuedCertificate, Role};
 use tonic::transport::Channel;
 
 use crate::addresses::free_addresses;
@@ -39,7 +39,7 @@ pub struct TestCluster {
 }
 
 /// The validity period of test certificates, chosen to outlast any test.
-pub const VALID: Duration = Duration::from_secs(86_400);
+pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(86_400);
 
 impl TestCluster {
     /// Starts nodes 1 to `count`, forms the cluster, and waits until every node is ready.
@@ -142,9 +142,11 @@ impl TestCluster {
     }
 
     /// Issues a certificate of the cluster's CA.
-    pub fn issue(&self, role: Role, file_name: &str) -> Issued {
+    pub fn issue(&self, role: Role, file_name: &str) -> IssuedCertificate {
         let authority = self.authority.as_ref().unwrap();
-        authority.issue(role, &[], VALID, &self.directory.path().join("certificates"), file_name).unwrap()
+        authority
+            .issue(role, &[], CERTIFICATE_VALIDITY, &self.directory.path().join("certificates"), file_name)
+            .unwrap()
     }
 
     /// Returns the TLS identity of a client with a certificate for `role`. With `None`, the client trusts the CA but

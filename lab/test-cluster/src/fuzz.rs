@@ -13,8 +13,8 @@ use ledger::check::LedgerIdentity;
 use ledger::identifier::canonical_bytes;
 use ledger::{ClusterId, Limits};
 use node::config::{NodeConfig, NodeSettings};
-use node::gateway::{ForwardAnswer, ForwardRequest};
-use node::handshake::Greeting;
+use node::gateway::{ForwardRequest, ForwardResponse};
+use node::handshake::Handshake;
 use node::roles::RunningNode;
 use prost::Message;
 use proto::convert::{self, Cluster, Consistency, Decision, Holdings, Member, SubmissionResult, Update};
@@ -52,8 +52,8 @@ pub fn between_nodes(bytes: &[u8]) {
         }
     }
     canonical::<ForwardRequest>(bytes);
-    canonical::<ForwardAnswer>(bytes);
-    canonical::<Greeting>(bytes);
+    canonical::<ForwardResponse>(bytes);
+    canonical::<Handshake>(bytes);
     let identity = LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 };
     if let Ok(request) = ValidateRequest::decode(&Bytes::copy_from_slice(bytes)) {
         // Decoding drops the optional prefix that names the ledger.

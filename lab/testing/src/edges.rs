@@ -17,7 +17,7 @@ use ledger::{
 };
 
 use crate::history::Batch;
-use crate::support::{Submitted, identity, key};
+use crate::support::{TestSubmission, identity, key};
 
 const LIMITS: Limits = Limits::V1;
 /// The log time of every batch.
@@ -300,14 +300,14 @@ impl EdgeWriter {
         batches
     }
 
-    fn submission(&self, members: &[Body], is_group: bool) -> Submitted {
+    fn submission(&self, members: &[Body], is_group: bool) -> TestSubmission {
         let atomic = is_group.then(|| AtomicGroupId::of(&members.iter().map(Body::id).collect::<Vec<_>>()));
         let sign = |body: &Body| {
             let message = ledger::signature::transaction_message(&body.id(), atomic.as_ref());
             let signatures = body.signers.iter().map(|signer| self.keys[signer].sign(&message)).collect();
             Transaction { body: Body { atomic, ..body.clone() }, signatures }
         };
-        Submitted::new(members.iter().map(sign).collect())
+        TestSubmission::new(members.iter().map(sign).collect())
     }
 
     /// Returns `count` positive amounts that add up to one of the extreme values in `AMOUNTS`, or to `count` if that is
@@ -342,7 +342,7 @@ impl EdgeWriter {
     }
 }
 
-fn batch_of(submissions: Vec<Submitted>) -> Batch {
+fn batch_of(submissions: Vec<TestSubmission>) -> Batch {
     Batch { log_time: LogTime::from_unix_millis(NOW_MS), submissions }
 }
 

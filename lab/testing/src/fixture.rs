@@ -1,7 +1,7 @@
 //! Builds test evidence with the real ledger code, which validates, certifies and applies a history. The resulting
 //! batch records become the claims that the checker reads.
 
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::state::Snapshot;
 use checker::{Chunk, Replay};
 use ledger::apply::BatchEffects;
@@ -11,29 +11,29 @@ use ledger::protocol::Protocol;
 use ledger::{Head, Sequence};
 
 use crate::history::Batch;
-use crate::support::{Submitted, TestLedger, identity};
+use crate::support::{TestLedger, TestSubmission, identity};
 
 /// The ledger's claims about a whole history, batch by batch.
-pub fn testimonies(history: &[Batch]) -> Vec<Testimony> {
+pub fn testimonies(history: &[Batch]) -> Vec<BatchClaims> {
     let mut ledger = TestLedger::new();
     history.iter().map(|batch| testimony(&mut ledger, batch)).collect()
 }
 
 /// Applies a batch and returns the ledger's claims about it.
-pub fn testimony(ledger: &mut TestLedger, batch: &Batch) -> Testimony {
+pub fn testimony(ledger: &mut TestLedger, batch: &Batch) -> BatchClaims {
     let next = ledger.next().get();
     // gateways lag by up to three transactions
-    let stamped = |(position, submission): (usize, &Submitted)| Submitted {
+    let stamped = |(position, submission): (usize, &TestSubmission)| TestSubmission {
         stamp: Sequence::new(next.saturating_sub(u64::try_from(position % 4).unwrap())),
         members: submission.members.clone(),
     };
-    let submissions: Vec<Submitted> = batch.submissions.iter().enumerate().map(stamped).collect();
+    let submissions: Vec<TestSubmission> = batch.submissions.iter().enumerate().map(stamped).collect();
     let effects = ledger.batch(batch.log_time, &submissions);
     testimony_of(*ledger.commitments.head(), &effects, &submissions)
 }
 
 /// The ledger's claims about a batch with these effects.
-pub fn testimony_of(head: Head, effects: &BatchEffects, submissions: &[Submitted]) -> Testimony {
+pub fn testimony_of(head: Head, effects: &BatchEffects, submissions: &[TestSubmission]) -> BatchClaims {
     let mut bundle = BundleBuilder::new();
     for submission in submissions {
         let encoded: Vec<Vec<u8>> = submission.members.iter().map(ledger::Transaction::encode).collect();
@@ -42,7 +42,7 @@ pub fn testimony_of(head: Head, effects: &BatchEffects, submissions: &[Submitted
     // the test ledger does not start with epoch 0, but a replay does
     let head = Head { epoch: 0, ..head };
     let (record, _) = BatchRecord::of_bundle(head, bundle.finish(), effects.clone());
-    let mut claims = Testimony::of_record(&record).unwrap();
+    let mut claims = BatchClaims::of_record(&record).unwrap();
     let places = effects.consumed.iter().map(|consumed| consumed.output.place.sequence);
     assert!(claims.lines.iter().flat_map(|line| &line.created_at).copied().eq(places));
     for line in &mut claims.lines {
@@ -61,7 +61,7 @@ pub fn genesis() -> Replay {
 }
 
 /// The chunks of a whole history, and the replay that accepted all of them.
-pub fn chunks(testimonies: &[Testimony], transactions_max: usize) -> (Vec<Chunk>, Replay) {
+pub fn chunks(testimonies: &[BatchClaims], transactions_max: usize) -> (Vec<Chunk>, Replay) {
     let mut replay = genesis();
     let mut all = Vec::new();
     for testimony in testimonies {

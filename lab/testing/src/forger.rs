@@ -1,7 +1,7 @@
 //! Forges self-consistent evidence. It changes claims about transactions at random, then recomputes the output states,
 //! digests, Merkle root and head to match. The naive model decides whether the result is really false.
 
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::frontier::Standing;
 use checker::{Chunk, Replay};
 use ledger::protocol::Protocol;
@@ -12,7 +12,7 @@ use ledger::{
 use crate::fixture;
 use crate::history::Batch;
 use crate::model::Model;
-use crate::support::Submitted;
+use crate::support::TestSubmission;
 
 /// A history with honest claims about all batches except the last, whose claims may be falsified.
 #[derive(Clone)]
@@ -23,7 +23,7 @@ pub struct FalsifiedHistory {
     pub model: Model,
     /// The transactions of the honest batches.
     pub known: Vec<Transaction>,
-    pub claims: Testimony,
+    pub claims: BatchClaims,
 }
 
 impl FalsifiedHistory {
@@ -49,7 +49,7 @@ impl FalsifiedHistory {
         falsified
     }
 
-    fn follow(&mut self, honest: &Testimony) {
+    fn follow(&mut self, honest: &BatchClaims) {
         for chunk in collect::chunks(honest, &self.replay) {
             if let Err(finding) = self.replay.accept(&chunk) {
                 panic!("honest evidence is refuted: {finding}");
@@ -67,7 +67,7 @@ impl FalsifiedHistory {
 pub type Falsification = (u8, u16, u16, u16);
 
 /// Applies changes to a node's claims about a batch.
-pub fn change(testimony: &mut Testimony, changes: &[Falsification]) {
+pub fn change(testimony: &mut BatchClaims, changes: &[Falsification]) {
     for (kind, a, b, c) in changes {
         if testimony.lines.is_empty() {
             return;
@@ -108,7 +108,7 @@ pub fn change(testimony: &mut Testimony, changes: &[Falsification]) {
 }
 
 /// A rejection with plausible evidence. `pick` selects its kind.
-fn rejection(testimony: &Testimony, line: usize, pick: u16, other: TransactionId) -> Option<Rejection> {
+fn rejection(testimony: &BatchClaims, line: usize, pick: u16, other: TransactionId) -> Option<Rejection> {
     let line = &testimony.lines[line];
     let effects = ledger::effects::Effects::of(&line.record.transaction, &line.received.transaction().body);
     let input = pick / 8 % u16::try_from(effects.consumed.len().max(1)).unwrap();
@@ -150,7 +150,7 @@ fn adjust(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> Recorde
 
 /// Builds the chunks of a falsified batch. Log positions, Merkle root, digest and head are recomputed to match the
 /// claims.
-pub fn chunks(testimony: &Testimony, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
+pub fn chunks(testimony: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
     let mut testimony = testimony.clone();
     let first = replay.frontier().next;
     for (position, line) in (0_u64..).zip(&mut testimony.lines) {
@@ -200,7 +200,7 @@ pub fn recompute_commitments(chunk: &mut Chunk) {
 }
 
 /// Whether the naive model, given the same transactions in the same order, does what is claimed about the batch.
-pub fn is_true(model: &Model, testimony: &Testimony, known: &[Transaction]) -> bool {
+pub fn is_true(model: &Model, testimony: &BatchClaims, known: &[Transaction]) -> bool {
     let Some(submissions) = submissions(testimony, known) else { return false };
     let first = model.records.len();
     let log_time = testimony.lines.first().map_or(testimony.head.log_time, |line| line.record.log_time);
@@ -213,15 +213,15 @@ pub fn is_true(model: &Model, testimony: &Testimony, known: &[Transaction]) -> b
 
 /// Reconstructs the submissions that would produce exactly the claimed transactions, or returns `None` if no
 /// submissions could.
-pub fn submissions(testimony: &Testimony, known: &[Transaction]) -> Option<Vec<(Submitted, bool)>> {
-    let mut submissions: Vec<(Submitted, bool)> = Vec::new();
+pub fn submissions(testimony: &BatchClaims, known: &[Transaction]) -> Option<Vec<(TestSubmission, bool)>> {
+    let mut submissions: Vec<(TestSubmission, bool)> = Vec::new();
     let mut open: Option<AtomicGroupId> = None;
     for line in &testimony.lines {
         let transaction = line.received.transaction().clone();
         let group = transaction.body.atomic;
         match submissions.last_mut() {
             Some((submission, _)) if group.is_some() && group == open => submission.members.push(transaction),
-            _ => submissions.push((Submitted::new(vec![transaction]), true)),
+            _ => submissions.push((TestSubmission::new(vec![transaction]), true)),
         }
         open = group;
     }
@@ -246,7 +246,7 @@ pub fn submissions(testimony: &Testimony, known: &[Transaction]) -> Option<Vec<(
 }
 
 /// Whether a transaction is listed twice, or was sequenced before.
-pub fn repeats(testimony: &Testimony, known: &[Transaction]) -> bool {
+pub fn repeats(testimony: &BatchClaims, known: &[Transaction]) -> bool {
     let ids: Vec<TransactionId> = testimony.lines.iter().map(|line| line.record.transaction).collect();
     ids.iter().enumerate().any(|(place, id)| ids[..place].contains(id) || known.iter().any(|it| it.id() == *id))
 }

@@ -15,7 +15,7 @@ use ledger::{
 };
 use proptest::prelude::*;
 
-use crate::support::{Submitted, asset, identity, issuer_of, key, party};
+use crate::support::{TestSubmission, asset, identity, issuer_of, key, party};
 
 const PARTIES: [&str; 3] = ["alice", "bob", "carol"];
 const SYMBOLS: [&str; 3] = ["EUR", "GOLD", "USD"];
@@ -24,7 +24,7 @@ const SYMBOLS: [&str; 3] = ["EUR", "GOLD", "USD"];
 #[derive(Debug, Clone)]
 pub struct Batch {
     pub log_time: LogTime,
-    pub submissions: Vec<Submitted>,
+    pub submissions: Vec<TestSubmission>,
 }
 
 /// The purpose of a transaction.
@@ -39,7 +39,7 @@ enum TransactionKind {
     Book,
     Propose,
     Settle,
-    Deal,
+    IssueAndSettle,
     Withdraw,
     Reject,
     Expire,
@@ -65,7 +65,7 @@ pub fn histories() -> impl Strategy<Value = Vec<Batch>> {
         4 => Just(TransactionKind::Issue), 1 => Just(TransactionKind::Redeem), 6 => Just(TransactionKind::Pay), 2 => Just(TransactionKind::Merge),
         2 => Just(TransactionKind::Grant), 2 => Just(TransactionKind::Revoke), 4 => Just(TransactionKind::Book), 4 => Just(TransactionKind::Propose),
         4 => Just(TransactionKind::Settle), 1 => Just(TransactionKind::Withdraw), 1 => Just(TransactionKind::Reject), 2 => Just(TransactionKind::Expire),
-        3 => Just(TransactionKind::Deal), 1 => Just(TransactionKind::Resubmit),
+        3 => Just(TransactionKind::IssueAndSettle), 1 => Just(TransactionKind::Resubmit),
     ];
     batches(kinds.boxed())
 }
@@ -74,7 +74,7 @@ pub fn histories() -> impl Strategy<Value = Vec<Batch>> {
 pub fn histories_with_commands() -> impl Strategy<Value = Vec<Batch>> {
     let kinds = prop_oneof![
         8 => Just(TransactionKind::Issue), 3 => Just(TransactionKind::Pay), 1 => Just(TransactionKind::Propose), 1 => Just(TransactionKind::Book),
-        1 => Just(TransactionKind::Grant), 8 => Just(TransactionKind::Transfer), 3 => Just(TransactionKind::Swap), 1 => Just(TransactionKind::Deal),
+        1 => Just(TransactionKind::Grant), 8 => Just(TransactionKind::Transfer), 3 => Just(TransactionKind::Swap), 1 => Just(TransactionKind::IssueAndSettle),
         1 => Just(TransactionKind::Resubmit),
     ];
     batches(kinds.boxed())
@@ -96,7 +96,7 @@ fn batches(kinds: BoxedStrategy<TransactionKind>) -> impl Strategy<Value = Vec<B
         let mut written = Vec::new();
         for (submissions, seconds, reversed) in batches {
             log_time += seconds * 1_000;
-            let mut submissions: Vec<Submitted> =
+            let mut submissions: Vec<TestSubmission> =
                 submissions.into_iter().map(|steps| writer.submission(&steps, log_time)).collect();
             if reversed && submissions.len() > 6 {
                 // Reorder the submissions, so that some outputs are spent before they are created.
@@ -119,7 +119,7 @@ struct ExpectedOutput {
 #[derive(Default)]
 struct HistoryWriter {
     outputs: Vec<ExpectedOutput>,
-    earlier: Vec<Submitted>,
+    earlier: Vec<TestSubmission>,
     nonce: u64,
 }
 
@@ -152,7 +152,7 @@ fn notes(intent: &Intent, signer: Option<&Party>, step: &RandomStep) -> Vec<Note
 }
 
 impl HistoryWriter {
-    fn submission(&mut self, steps: &[RandomStep], log_time: u64) -> Submitted {
+    fn submission(&mut self, steps: &[RandomStep], log_time: u64) -> TestSubmission {
         if let ([RandomStep { kind: TransactionKind::Resubmit, picks, .. }], false) = (steps, self.earlier.is_empty()) {
             return self.earlier[usize::from(picks[0]) % self.earlier.len()].clone();
         }
@@ -175,7 +175,7 @@ impl HistoryWriter {
             drafts.iter_mut().for_each(|(body, _)| body.atomic = Some(group));
         }
         let members: Vec<Transaction> = drafts.into_iter().map(|(body, signers)| sign(body, &signers)).collect();
-        let submitted = Submitted { stamp: Sequence::new(self.nonce), members };
+        let submitted = TestSubmission { stamp: Sequence::new(self.nonce), members };
         self.earlier.push(submitted.clone());
         submitted
     }
@@ -264,7 +264,7 @@ impl HistoryWriter {
             TransactionKind::Book => self.book(step, amount),
             TransactionKind::Propose => self.propose(step, other, log_time),
             TransactionKind::Settle => self.settle(step),
-            TransactionKind::Deal => Some(deal(symbol, one, other)),
+            TransactionKind::IssueAndSettle => Some(deal(symbol, one, other)),
             TransactionKind::Withdraw | TransactionKind::Reject | TransactionKind::Expire => {
                 self.return_allocation(step)
             }

@@ -18,7 +18,7 @@ use ledger::{
     Transaction, TransactionId, Unlock,
 };
 
-use crate::support::Submitted;
+use crate::support::TestSubmission;
 
 /// An unspent output in the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct StateChange {
 
 /// The effects that a transaction has if it commits.
 #[derive(Debug, Default)]
-struct Change {
+struct PlannedChange {
     chosen: Vec<OutputId>,
     consumed: Vec<OutputId>,
     created: Vec<Contract>,
@@ -47,7 +47,7 @@ struct Change {
 
 /// Where the retained part of each kind of history begins.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Retained {
+pub struct RetentionBounds {
     /// The first batch whose head a transaction can name.
     pub heads_from: u64,
     /// The first transaction for whose spent outputs the spender is known.
@@ -79,7 +79,7 @@ pub struct Model {
     /// The number of transactions in the log that the model has not seen.
     skipped: u64,
     /// Overrides `history` and `references`, which cannot be computed from a part of the log.
-    pub assumed_retention: Option<Retained>,
+    pub assumed_retention: Option<RetentionBounds>,
 }
 
 impl Model {
@@ -105,7 +105,7 @@ impl Model {
     pub fn batch(
         &mut self,
         time: LogTime,
-        submissions: &[(Submitted, bool)],
+        submissions: &[(TestSubmission, bool)],
     ) -> Vec<Option<(Sequence, RecordedOutcome)>> {
         let mut answers = Vec::new();
         for (submission, passed) in submissions {
@@ -209,16 +209,16 @@ impl Model {
         Sequence::new(u64::try_from(self.records.len()).unwrap() + self.skipped)
     }
 
-    fn retained(&self) -> Retained {
+    fn retained(&self) -> RetentionBounds {
         let history = self.history.beginning();
-        self.assumed_retention.unwrap_or(Retained {
+        self.assumed_retention.unwrap_or(RetentionBounds {
             heads_from: history.batch,
             outputs_from: history.sequence,
             references_from: self.references.as_ref().map_or(history, ReferenceMemory::beginning).sequence,
         })
     }
 
-    fn submit(&mut self, time: LogTime, submission: &Submitted) {
+    fn submit(&mut self, time: LogTime, submission: &TestSubmission) {
         let is_known = |member: &Transaction| self.records.contains_key(&member.id());
         let fresh: Vec<&Transaction> = submission.members.iter().filter(|member| !is_known(member)).collect();
         if fresh.iter().any(|member| member.body.valid_until > self.valid_until_max(time, &Limits::V1)) {
@@ -244,7 +244,7 @@ impl Model {
         }
     }
 
-    fn change(&self, body: &Body, time: LogTime, limits: &Limits) -> Result<Change, Rejection> {
+    fn change(&self, body: &Body, time: LogTime, limits: &Limits) -> Result<PlannedChange, Rejection> {
         if time >= body.valid_until {
             return Err(Rejection::Expired { log_time: time });
         }
@@ -299,7 +299,7 @@ impl Model {
         (sequence >= self.retained().references_from).then_some(*winner)
     }
 
-    fn movements(&self, movements: &Movements, time: LogTime) -> Result<Change, Rejection> {
+    fn movements(&self, movements: &Movements, time: LogTime) -> Result<PlannedChange, Rejection> {
         let expiry = |unlock: Unlock| {
             let inputs = (0_u16..).zip(&movements.inputs).filter(move |(_, input)| input.unlock == unlock);
             inputs.filter_map(|(index, input)| Some((index, expires_at(input)?)))
@@ -326,7 +326,7 @@ impl Model {
                 (false, None) => return Err(Rejection::ReferenceUnknown { reference, output }),
             }
         }
-        Ok(Change {
+        Ok(PlannedChange {
             chosen: Vec::new(),
             consumed: movements.inputs.iter().map(Input::output_id).collect(),
             created: movements.outputs.clone(),
@@ -336,7 +336,7 @@ impl Model {
 
     /// Computes a command's effects. The command consumes its payers' positions by ascending id, and returns the
     /// change.
-    fn command(&self, command: &Command, limits: &Limits) -> Result<Change, Rejection> {
+    fn command(&self, command: &Command, limits: &Limits) -> Result<PlannedChange, Rejection> {
         let legs = match command {
             Command::Transfer { asset, from, to, quantity } => {
                 vec![Leg { payer: *from, receiver: *to, asset: *asset, quantity: *quantity }]
@@ -347,7 +347,7 @@ impl Model {
         for leg in &legs {
             *owed.entry((leg.payer, leg.asset)).or_default() += leg.quantity.minor_units();
         }
-        let mut change = Change::default();
+        let mut change = PlannedChange::default();
         let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
         change.created.extend(legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)));
         for ((party, asset), owed) in owed {
@@ -384,7 +384,7 @@ impl Model {
         (in_this_batch || remembered).then_some(winner)
     }
 
-    fn apply(&mut self, id: TransactionId, created_at: Sequence, change: Change) -> StateChange {
+    fn apply(&mut self, id: TransactionId, created_at: Sequence, change: PlannedChange) -> StateChange {
         let mut applied = StateChange { settled: change.settled, ..StateChange::default() };
         self.settled.extend(applied.settled.iter().map(|terms| (*terms, id)));
         for output in change.consumed {

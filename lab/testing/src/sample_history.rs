@@ -5,7 +5,7 @@ mod forgeries;
 use std::collections::BTreeMap;
 
 use checker::Chunk;
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{
     Allocation, AtomicGroupId, Body, Contract, Grant, Input, Intent, Leg, LogTime, Movements, Origin, Position,
@@ -16,24 +16,24 @@ use ledger::{
 use crate::fixture;
 use crate::forger;
 use crate::history::Batch;
-use crate::support::{Submitted, TestLedger, asset, identity, key, party};
+use crate::support::{TestLedger, TestSubmission, asset, identity, key, party};
 
-pub use forgeries::{Lie, forgeries};
+pub use forgeries::{Forgery, forgeries};
 
 /// The ledger's claims about the history, and the history's transactions by name.
-pub struct Scene {
-    pub testimonies: Vec<Testimony>,
+pub struct SampleHistory {
+    pub testimonies: Vec<BatchClaims>,
     names: BTreeMap<&'static str, Transaction>,
 }
 
 /// A transaction under construction.
 #[derive(Clone, Default)]
-struct SceneDraft {
+struct TransactionDraft {
     movements: Movements,
     signers: Vec<&'static str>,
 }
 
-impl SceneDraft {
+impl TransactionDraft {
     fn signed_by(signers: &[&'static str]) -> Self {
         Self { signers: signers.to_vec(), ..Self::default() }
     }
@@ -101,11 +101,11 @@ fn sign(body: Body, signers: &[&'static str]) -> Transaction {
 }
 
 /// The transactions of an atomic group.
-fn group(drafts: &[(SceneDraft, u64)]) -> Vec<Transaction> {
+fn group(drafts: &[(TransactionDraft, u64)]) -> Vec<Transaction> {
     let bodies: Vec<Body> = drafts.iter().map(|(draft, nonce)| draft.body(*nonce)).collect();
     let id = AtomicGroupId::of(&bodies.iter().map(Body::id).collect::<Vec<_>>());
     let member =
-        |(body, (draft, _)): (Body, &(SceneDraft, u64))| sign(Body { atomic: Some(id), ..body }, &draft.signers);
+        |(body, (draft, _)): (Body, &(TransactionDraft, u64))| sign(Body { atomic: Some(id), ..body }, &draft.signers);
     bodies.into_iter().zip(drafts).map(member).collect()
 }
 
@@ -140,12 +140,12 @@ fn lock(terms: &Terms) -> Contract {
     })
 }
 
-impl Scene {
+impl SampleHistory {
     /// Builds the sample history. The first batch issues assets. The second has races, chains, terms, bookkeeping and
     /// atomic groups. In the third, allocations have expired.
     pub fn new() -> Self {
         let issue = |nonce, symbol: &'static str, to: &str, quantity| {
-            SceneDraft::signed_by(&[crate::support::issuer_of(symbol)])
+            TransactionDraft::signed_by(&[crate::support::issuer_of(symbol)])
                 .issue(quantity, symbol)
                 .pay(to, quantity, symbol)
                 .sign(nonce)
@@ -157,55 +157,64 @@ impl Scene {
         let euros = issue(5, "EUR", "bob", 50);
         let gold = issue(6, "GOLD", "bob", 10);
         let grant = Contract::Grant(Grant { asset: asset("USD"), owner: party("carol") });
-        let grant = SceneDraft::signed_by(&["bank"]).create(grant).sign(7);
+        let grant = TransactionDraft::signed_by(&["bank"]).create(grant).sign(7);
 
-        let winner =
-            SceneDraft::signed_by(&["alice"]).spend(&usd, 0).pay("bob", 60, "USD").pay("alice", 40, "USD").sign(11);
-        let loser = SceneDraft::signed_by(&["alice"]).spend(&usd, 0).pay("carol", 100, "USD").sign(12);
-        let chained = SceneDraft::signed_by(&["bob"]).spend(&winner, 0).pay("carol", 60, "USD").sign(13);
-        let orphan = SceneDraft::signed_by(&["carol"]).spend(&loser, 0).pay("bob", 100, "USD").sign(14);
+        let winner = TransactionDraft::signed_by(&["alice"])
+            .spend(&usd, 0)
+            .pay("bob", 60, "USD")
+            .pay("alice", 40, "USD")
+            .sign(11);
+        let loser = TransactionDraft::signed_by(&["alice"]).spend(&usd, 0).pay("carol", 100, "USD").sign(12);
+        let chained = TransactionDraft::signed_by(&["bob"]).spend(&winner, 0).pay("carol", 60, "USD").sign(13);
+        let orphan = TransactionDraft::signed_by(&["carol"]).spend(&loser, 0).pay("bob", 100, "USD").sign(14);
         let (settled, expiring) = (terms(1), terms(2));
         let propose = |from: &Transaction, terms: &Terms, nonce| {
-            let draft = SceneDraft::signed_by(&["alice"]).spend(from, 0).create(lock(terms));
+            let draft = TransactionDraft::signed_by(&["alice"]).spend(from, 0).create(lock(terms));
             draft.reveal(TermsAction::Propose, terms).sign(nonce)
         };
         let proposal = propose(&more, &settled, 15);
         let stale = propose(&most, &expiring, 16);
         let settle = |locked: &Transaction, funds: &Transaction, terms: &Terms, nonce| {
-            let draft = SceneDraft::signed_by(&["bob"]).unlock(locked, 0, Unlock::Settle).spend(funds, 0);
+            let draft = TransactionDraft::signed_by(&["bob"]).unlock(locked, 0, Unlock::Settle).spend(funds, 0);
             let draft = draft.pay("bob", 40, "USD").pay("alice", 50, "EUR");
             draft.reveal(TermsAction::Settle, terms).sign(nonce)
         };
         let settlement = settle(&proposal, &eur, &settled, 17);
         let book = |nonce| {
-            let draft = SceneDraft::signed_by(&["carol"]).refer(&grant, 0);
+            let draft = TransactionDraft::signed_by(&["carol"]).refer(&grant, 0);
             draft.pay("carol", 5, "USD").pay("carol", -5, "USD").sign(nonce)
         };
         let (booked, late_booking) = (book(18), book(20));
-        let revocation = SceneDraft::signed_by(&["bank"]).spend(&grant, 0).sign(19);
+        let revocation = TransactionDraft::signed_by(&["bank"]).spend(&grant, 0).sign(19);
         let whole = group(&[
-            (SceneDraft::signed_by(&["alice"]).spend(&winner, 1).pay("carol", 40, "USD"), 21),
-            (SceneDraft::signed_by(&["bob"]).spend(&gold, 0).pay("alice", 10, "GOLD"), 22),
+            (TransactionDraft::signed_by(&["alice"]).spend(&winner, 1).pay("carol", 40, "USD"), 21),
+            (TransactionDraft::signed_by(&["bob"]).spend(&gold, 0).pay("alice", 10, "GOLD"), 22),
         ]);
         let failed = group(&[
-            (SceneDraft::signed_by(&["carol"]).spend(&chained, 0).pay("bob", 60, "USD"), 23),
-            (SceneDraft::signed_by(&["bob"]).spend(&gold, 0).pay("carol", 10, "GOLD"), 24),
+            (TransactionDraft::signed_by(&["carol"]).spend(&chained, 0).pay("bob", 60, "USD"), 23),
+            (TransactionDraft::signed_by(&["bob"]).spend(&gold, 0).pay("carol", 10, "GOLD"), 24),
         ]);
         let late_settlement = settle(&stale, &euros, &expiring, 31);
         let give_back = |nonce| {
-            SceneDraft::signed_by(&["alice"]).unlock(&stale, 0, Unlock::Expire).pay("alice", 40, "USD").sign(nonce)
+            TransactionDraft::signed_by(&["alice"])
+                .unlock(&stale, 0, Unlock::Expire)
+                .pay("alice", 40, "USD")
+                .sign(nonce)
         };
         let (returned, again) = (give_back(32), give_back(33));
-        let last =
-            SceneDraft::signed_by(&["bob"]).spend(&euros, 0).pay("carol", 20, "EUR").pay("bob", 30, "EUR").sign(34);
+        let last = TransactionDraft::signed_by(&["bob"])
+            .spend(&euros, 0)
+            .pay("carol", 20, "EUR")
+            .pay("bob", 30, "EUR")
+            .sign(34);
 
-        let single = |transaction: &Transaction| Submitted::new(vec![transaction.clone()]);
+        let single = |transaction: &Transaction| TestSubmission::new(vec![transaction.clone()]);
         let first = [&usd, &more, &most, &eur, &euros, &gold, &grant].map(single).to_vec();
         let mut second =
             [&winner, &loser, &chained, &orphan, &proposal, &stale, &settlement, &booked, &revocation, &late_booking]
                 .map(single)
                 .to_vec();
-        second.extend([Submitted::new(whole.clone()), Submitted::new(failed.clone())]);
+        second.extend([TestSubmission::new(whole.clone()), TestSubmission::new(failed.clone())]);
         let third = [&late_settlement, &returned, &again, &last].map(single).to_vec();
         let mut ledger = TestLedger::new();
         let testimonies = [(1_000, first), (2_000, second), (9_000, third)].into_iter().map(|(time, submissions)| {
@@ -264,7 +273,7 @@ impl Scene {
 
     /// Returns the history up to the batch that contains the transaction `name`, with that batch's claims altered by
     /// `change`. The rest of the evidence is recomputed to match.
-    fn lie(&self, name: &str, change: impl FnOnce(&mut Testimony, usize)) -> Vec<Chunk> {
+    fn lie(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
         let (batch, line) = self.place(name);
         let (mut chunks, replay) = fixture::chunks(&self.testimonies[..batch], 6);
         let mut claims = self.testimonies[batch].clone();
@@ -274,7 +283,7 @@ impl Scene {
     }
 
     /// Forges a batch like [`Self::forge`], but leaves the head and frontier as the nodes signed them.
-    fn lie_under_the_real_head(&self, name: &str, change: impl FnOnce(&mut Testimony, usize)) -> Vec<Chunk> {
+    fn lie_under_the_real_head(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
         let (batch, _) = self.place(name);
         let head = self.testimonies[batch].head;
         let mut chunks = self.lie(name, change);
@@ -313,8 +322,8 @@ impl Scene {
     }
 
     /// Replaces the transaction called `last` by another one that spends bob's 50 EUR.
-    fn last(&self, change: impl FnOnce(SceneDraft) -> SceneDraft) -> Vec<Chunk> {
-        let draft = change(SceneDraft::signed_by(&["bob"]).spend(&self.names["euros"], 0));
+    fn last(&self, change: impl FnOnce(TransactionDraft) -> TransactionDraft) -> Vec<Chunk> {
+        let draft = change(TransactionDraft::signed_by(&["bob"]).spend(&self.names["euros"], 0));
         self.replaced_by("last", draft.sign(34))
     }
 
@@ -325,7 +334,7 @@ impl Scene {
 
     /// Returns a new transaction that tries to spend the output that the transaction `winner` has already spent.
     pub fn spends_what_winner_spent(&self) -> Transaction {
-        SceneDraft::signed_by(&["alice"]).spend(&self.names["usd"], 0).pay("bob", 100, "USD").sign(41)
+        TransactionDraft::signed_by(&["alice"]).spend(&self.names["usd"], 0).pay("bob", 100, "USD").sign(41)
     }
 
     /// Returns the honest chunks up to the one that contains the transaction `name`, after applying `change` to that
@@ -341,7 +350,7 @@ impl Scene {
 }
 
 /// The true chunks of one batch, in their default size.
-pub fn batch_chunks(scene: &Scene, batch: usize) -> Vec<Chunk> {
+pub fn batch_chunks(scene: &SampleHistory, batch: usize) -> Vec<Chunk> {
     let (_, replay) = fixture::chunks(&scene.testimonies[..batch], 6);
     collect::chunks(&scene.testimonies[batch], &replay)
 }

@@ -40,11 +40,11 @@ use ledger::{
     Sequence, Signature, SupplyChange, Terms, TermsAction, TermsEntry, Transaction, TransactionId, Unlock,
 };
 
-use crate::support::{Submitted, TestLedger, asset, identity, key, party, verdicts};
+use crate::support::{TestLedger, TestSubmission, asset, identity, key, party, verdicts};
 
 /// Log time of a scenario's first bundle, and the default end of a transaction's validity, both in milliseconds.
-const START: u64 = 1_000;
-const VALID_UNTIL: u64 = 100_000;
+const START_TIME_MS: u64 = 1_000;
+const VALID_UNTIL_MS: u64 = 100_000;
 
 /// One row: its description, its transactions, and the heading of its rule.
 #[derive(Debug)]
@@ -90,14 +90,14 @@ impl RuleTable {
     pub fn run_observed(
         &self,
         row: &RuleRow,
-        observer: &mut dyn FnMut(LogTime, &[Submitted]),
+        observer: &mut dyn FnMut(LogTime, &[TestSubmission]),
     ) -> (Vec<String>, Vec<Rejection>) {
         let mut run = RowRun {
             observer,
             table: self,
             ledger: TestLedger::new(),
             built: BTreeMap::new(),
-            log_time: START,
+            log_time: START_TIME_MS,
             pending: Vec::new(),
             differences: Vec::new(),
             reasons: Vec::new(),
@@ -147,7 +147,7 @@ struct PendingTransaction {
 
 struct RowRun<'a> {
     table: &'a RuleTable,
-    observer: &'a mut dyn FnMut(LogTime, &[Submitted]),
+    observer: &'a mut dyn FnMut(LogTime, &[TestSubmission]),
     ledger: TestLedger,
     built: BTreeMap<String, Transaction>,
     log_time: u64,
@@ -187,7 +187,7 @@ impl RowRun<'_> {
             return;
         }
         let mut rest = std::mem::take(&mut self.pending).into_iter().peekable();
-        let mut submissions: Vec<(Vec<PendingTransaction>, Submitted)> = Vec::new();
+        let mut submissions: Vec<(Vec<PendingTransaction>, TestSubmission)> = Vec::new();
         while let Some(first) = rest.next() {
             let mut members = vec![first];
             while let Some(next) = rest.next_if(|next| next.group.is_some() && next.group == members[0].group) {
@@ -197,7 +197,7 @@ impl RowRun<'_> {
         }
         let verdicts = verdicts(&submissions.iter().map(|(_, submitted)| submitted.clone()).collect::<Vec<_>>());
         let passed: Vec<bool> = verdicts.iter().flatten().map(Result::is_ok).collect();
-        let submitted: Vec<Submitted> = submissions.iter().map(|(_, submitted)| submitted.clone()).collect();
+        let submitted: Vec<TestSubmission> = submissions.iter().map(|(_, submitted)| submitted.clone()).collect();
         let time = LogTime::from_unix_millis(self.log_time);
         (self.observer)(time, &submitted);
         let effects = self.ledger.batch_certified(&ledger::parallel::Serial, time, &submitted, &passed);
@@ -278,7 +278,7 @@ impl RowRun<'_> {
             quantity: leg.quantity,
             payer: leg.payer,
             return_to: leg.payer,
-            expires_at: LogTime::from_unix_millis(VALID_UNTIL),
+            expires_at: LogTime::from_unix_millis(VALID_UNTIL_MS),
         };
         for word in words {
             match word.split_once('=').unwrap() {
@@ -295,7 +295,7 @@ impl RowRun<'_> {
 }
 
 /// Binds the members to their group, and signs them.
-fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, Submitted) {
+fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, TestSubmission) {
     let mut members = members;
     if members[0].group.is_some() {
         let ids: Vec<TransactionId> = members.iter().map(|member| member.draft.transaction().id()).collect();
@@ -307,7 +307,7 @@ fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, Sub
         members.sort_by_key(|member| !member.draft.first);
     }
     let transactions = members.iter().map(|member| member.draft.transaction()).collect();
-    (members, Submitted::new(transactions))
+    (members, TestSubmission::new(transactions))
 }
 
 /// A transaction under construction, with the deliberate defects that its scenario specifies.
@@ -331,7 +331,7 @@ impl ScenarioDraft {
         let body = Body {
             cluster: identity().cluster,
             group: 0,
-            valid_until: LogTime::from_unix_millis(VALID_UNTIL),
+            valid_until: LogTime::from_unix_millis(VALID_UNTIL_MS),
             nonce,
             notes: Vec::new(),
             atomic: None,

@@ -52,9 +52,9 @@ pub fn identity() -> LedgerIdentity {
 }
 
 /// An executor that runs jobs on several threads and starts them in a shuffled order.
-pub struct Scrambled;
+pub struct ShuffledExecutor;
 
-impl Parallel for Scrambled {
+impl Parallel for ShuffledExecutor {
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         let mut order: Vec<usize> = (0..count).collect();
         order.sort_by_key(|position| blake3_of(&position.to_string()));
@@ -64,12 +64,12 @@ impl Parallel for Scrambled {
 
 /// A submission to the test ledger: one transaction or one atomic group.
 #[derive(Debug, Clone)]
-pub struct Submitted {
+pub struct TestSubmission {
     pub stamp: Sequence,
     pub members: Vec<Transaction>,
 }
 
-impl Submitted {
+impl TestSubmission {
     pub fn new(members: Vec<Transaction>) -> Self {
         Self { stamp: Sequence::default(), members }
     }
@@ -139,7 +139,7 @@ impl TestLedger {
     }
 
     /// Checks, certifies, admits and applies a batch.
-    pub fn batch(&mut self, log_time: LogTime, submissions: &[Submitted]) -> BatchEffects {
+    pub fn batch(&mut self, log_time: LogTime, submissions: &[TestSubmission]) -> BatchEffects {
         let verdicts: Vec<bool> = verdicts(submissions).iter().flatten().map(Result::is_ok).collect();
         self.batch_certified(&Serial, log_time, submissions, &verdicts)
     }
@@ -149,7 +149,7 @@ impl TestLedger {
         &mut self,
         threads: &dyn Parallel,
         log_time: LogTime,
-        submissions: &[Submitted],
+        submissions: &[TestSubmission],
         verdicts: &[bool],
     ) -> BatchEffects {
         let certified = self.certify(submissions.iter().map(|it| (it.stamp, &it.members)), verdicts);
@@ -253,7 +253,7 @@ impl TestLedger {
 }
 
 /// Returns the results of stateless validation for each submission.
-pub fn verdicts(submissions: &[Submitted]) -> Vec<Vec<Result<(), Rejection>>> {
+pub fn verdicts(submissions: &[TestSubmission]) -> Vec<Vec<Result<(), Rejection>>> {
     let received: Vec<Vec<ReceivedTransaction>> = submissions
         .iter()
         .map(|submission| submission.members.iter().cloned().map(ReceivedTransaction::from).collect())

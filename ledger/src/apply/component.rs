@@ -5,7 +5,7 @@ use flaws::{Flaw, is_planted};
 
 use super::decode::DecodedMember;
 use crate::bundle::BundleLayout;
-use crate::id_map::SeededIds;
+use crate::id_map::IdHasherBuilder;
 use crate::transaction::Intent;
 
 /// Groups the batch's submissions into components. Each component is in log order, and components are sorted by their
@@ -30,7 +30,7 @@ pub(super) fn components(members: &[Option<Box<DecodedMember>>], layout: &Bundle
     };
     let mut links = DisjointSets::new(submissions.len());
     let changed = members.iter().flatten().map(|member| member.effects.changed_count()).sum();
-    let mut first_to_change = SeededIds::new(layout.digest().as_bytes()).map::<[u8; 32], usize>(changed);
+    let mut first_to_change = IdHasherBuilder::new(layout.digest().as_bytes()).map::<[u8; 32], usize>(changed);
     for unit in 0..submissions.len() {
         for name in effects_of(unit).flat_map(|effects| effects.changed_names()) {
             links.join(*first_to_change.entry(*name).or_insert(unit), unit);

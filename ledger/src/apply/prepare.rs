@@ -5,7 +5,7 @@ use flaws::{Flaw, is_planted};
 use crate::bundle::Submission;
 use crate::contract::Contract;
 use crate::effects::Effects;
-use crate::id_map::{IdMap, SeededIds};
+use crate::id_map::{IdHasherBuilder, IdMap};
 use crate::identifier::{TermsId, TransactionId};
 use crate::outcome::RecordedOutcome;
 use crate::parallel::{self, Parallel};
@@ -16,7 +16,7 @@ use crate::view::{LedgerView, Place, ViewFault};
 
 use super::authority::{BatchPolicies, PolicyRefusal, PolicyView, check_signers};
 use super::decode::{DecodedBundle, DecodedMember};
-use super::{BatchContext, MemberResult, Placement, SequencedMember, Unit};
+use super::{BatchContext, MemberResult, SequencedBundle, SequencedMember, SequencedSubmission};
 
 /// A validated transaction, with the pre-batch state of everything that it touches. If the transaction was already
 /// sequenced, only the earlier outcome and the refusal are filled in.
@@ -208,9 +208,9 @@ pub(super) fn place(
     submissions: &[Submission],
     context: &BatchContext<'_>,
     policies: &mut BatchPolicies<'_>,
-    hashing: SeededIds,
-) -> Result<Placement, ViewFault> {
-    let mut placement = Placement {
+    hashing: IdHasherBuilder,
+) -> Result<SequencedBundle, ViewFault> {
+    let mut placement = SequencedBundle {
         transactions: Vec::new(),
         units: Vec::new(),
         results: vec![MemberResult::Rejected; members.len()],
@@ -248,7 +248,7 @@ pub(super) fn place(
                 *slot = result;
             }
         }
-        placement.units.push(Unit { places: first..placement.transactions.len(), barred_by });
+        placement.units.push(SequencedSubmission { places: first..placement.transactions.len(), barred_by });
     }
     Ok(placement)
 }

@@ -20,23 +20,23 @@ use crate::transaction::{Intent, Movements, Origin};
 use crate::view::{LedgerView, LiveOutput, Place, ViewFault};
 
 use super::prepare::PreparedMember;
-use super::{BatchContext, Placement, SequencedMember, Unit, live_output};
+use super::{BatchContext, SequencedBundle, SequencedMember, SequencedSubmission, live_output};
 
-use holdings::PayablePositions;
+use holdings::SpendablePositions;
 
 /// A key that only one transaction can commit: the id of settled terms, or a note's [`NoteId::index_key`]. Both kinds
 /// share one index, which is keyed by [`TermsId`].
-type OnceKey = TermsId;
+type UniqueKey = TermsId;
 
 /// The outcome and the effects of one transaction.
-pub(super) struct Resolved {
+pub(super) struct ResolvedTransaction {
     pub(super) outcome: RecordedOutcome,
     pub(super) consumed: Vec<LiveOutput>,
     pub(super) created: Vec<LiveOutput>,
-    pub(super) claimed: Vec<OnceKey>,
+    pub(super) claimed: Vec<UniqueKey>,
 }
 
-impl Resolved {
+impl ResolvedTransaction {
     fn rejected(reason: Rejection) -> Self {
         Self {
             outcome: RecordedOutcome::Rejected(reason),
@@ -53,10 +53,10 @@ pub(super) fn resolve_component(
     view: &dyn LedgerView,
     context: &BatchContext<'_>,
     members: &[Option<PreparedMember<'_>>],
-    placed: &Placement,
+    placed: &SequencedBundle,
     units: &[usize],
-) -> Result<Vec<(usize, Resolved)>, ViewFault> {
-    let holdings = placed.has_commands.then(PayablePositions::default);
+) -> Result<Vec<(usize, ResolvedTransaction)>, ViewFault> {
+    let holdings = placed.has_commands.then(SpendablePositions::default);
     let prepared = |unit: &usize| {
         let places = placed.units.get(*unit).map(|unit| unit.places.clone()).unwrap_or_default();
         let transactions = placed.transactions.get(places).unwrap_or_default();
@@ -68,7 +68,7 @@ pub(super) fn resolve_component(
     let mut resolver = Resolver { view, context, changes, claimed, holdings, remaining };
     let mut resolved = Vec::with_capacity(units.len());
     for unit in units {
-        let Some(Unit { places, barred_by }) = placed.units.get(*unit) else { continue };
+        let Some(SequencedSubmission { places, barred_by }) = placed.units.get(*unit) else { continue };
         let unit: Vec<(usize, &SequencedMember, &PreparedMember<'_>)> = places
             .clone()
             .filter_map(|place| {
@@ -95,7 +95,7 @@ pub(super) fn resolve_component(
 /// The state of an output that this component has changed.
 #[derive(Clone, Copy)]
 enum OutputChange {
-    Live(Place),
+    Unspent(Place),
     SpentBy(TransactionId),
 }
 
@@ -104,10 +104,10 @@ struct Resolver<'a> {
     context: &'a BatchContext<'a>,
     changes: IdMap<OutputId, OutputChange>,
     /// The terms that this component has settled and the notes that it has committed, with the transactions that did so.
-    claimed: IdMap<OnceKey, TransactionId>,
+    claimed: IdMap<UniqueKey, TransactionId>,
     /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
     /// positions.
-    holdings: Option<PayablePositions>,
+    holdings: Option<SpendablePositions>,
     /// An upper bound on the transactions that are still to be resolved.
     remaining: usize,
 }
@@ -135,7 +135,7 @@ impl Resolver<'_> {
     fn resolve_unit(
         &mut self,
         unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
-    ) -> Result<Vec<(usize, Resolved)>, ViewFault> {
+    ) -> Result<Vec<(usize, ResolvedTransaction)>, ViewFault> {
         let mut resolved = Vec::with_capacity(unit.len());
         for (member, (place, placed, prepared)) in unit.iter().enumerate() {
             match self.resolve_one(placed, prepared) {
@@ -164,7 +164,7 @@ impl Resolver<'_> {
         &mut self,
         placed: &SequencedMember,
         prepared: &PreparedMember<'_>,
-    ) -> Result<Resolved, ResolveError> {
+    ) -> Result<ResolvedTransaction, ResolveError> {
         self.check_times(prepared)?;
         let transaction = prepared.id();
         let live = |created: &[(OutputId, Contract)]| -> Vec<LiveOutput> {
@@ -201,7 +201,7 @@ impl Resolver<'_> {
             created.iter().for_each(|output| self.set_live(output));
             self.claimed.extend(claimed.iter().map(|key| (*key, transaction)));
         }
-        Ok(Resolved { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed })
+        Ok(ResolvedTransaction { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed })
     }
 
     fn check_times(&self, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
@@ -270,7 +270,7 @@ impl Resolver<'_> {
             let index = small_index(position);
             let (output, origin) = *named;
             match self.state_of(named, *before)? {
-                OutputState::Live(place) => {
+                OutputState::Unspent(place) => {
                     let output = LiveOutput { id: output, origin, place, contract: input.contract };
                     // The injected bug leaves allocations unspent. It is compiled out without the `injected-bugs`
                     // feature.
@@ -296,7 +296,7 @@ impl Resolver<'_> {
             let reference = small_index(position);
             let (output, _) = *named;
             match self.state_of(named, *before)? {
-                OutputState::Live(_) => {}
+                OutputState::Unspent(_) => {}
                 OutputState::Unknown => return Err(Rejection::ReferenceUnknown { reference, output }.into()),
                 OutputState::SpentBy(winner) => {
                     return Err(Rejection::ReferenceSpent { reference, output, winner }.into());
@@ -309,9 +309,9 @@ impl Resolver<'_> {
     fn state_of(&self, (id, origin): &(OutputId, Origin), before: Option<Place>) -> Result<OutputState, ViewFault> {
         let changes = self.changes.get(id).filter(|_| before.is_none() || !is_planted(Flaw::StaleInputs));
         match (changes, before) {
-            (Some(OutputChange::Live(place)), _) => Ok(OutputState::Live(*place)),
+            (Some(OutputChange::Unspent(place)), _) => Ok(OutputState::Unspent(*place)),
             (Some(OutputChange::SpentBy(winner)), _) => Ok(OutputState::SpentBy(*winner)),
-            (None, Some(place)) => Ok(OutputState::Live(place)),
+            (None, Some(place)) => Ok(OutputState::Unspent(place)),
             (None, None) => match self.view.spender(id, origin)? {
                 Some(winner) => Ok(OutputState::SpentBy(winner)),
                 None => Ok(OutputState::Unknown),
@@ -331,7 +331,7 @@ impl Resolver<'_> {
     }
 
     fn set_live(&mut self, output: &LiveOutput) {
-        self.changes.insert(output.id, OutputChange::Live(output.place));
+        self.changes.insert(output.id, OutputChange::Unspent(output.place));
         if let Some(holdings) = &mut self.holdings {
             holdings.add(*output);
         }
@@ -349,7 +349,7 @@ impl Resolver<'_> {
         for output in created {
             let before = self.changes.remove(&output.id);
             assert!(
-                matches!(before, Some(OutputChange::Live(_))),
+                matches!(before, Some(OutputChange::Unspent(_))),
                 "the spenders of an output are undone before its creator"
             );
             if let Some(holdings) = &mut self.holdings {
@@ -360,7 +360,7 @@ impl Resolver<'_> {
 }
 
 /// Rejects a transaction that proposes or settles terms that have already settled, in this batch or an earlier one.
-fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+fn check_terms(claimed: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let here = |terms: &TermsId| Some((*terms, *claimed.get(terms)?));
     let named = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
     match named.filter_map(here).chain(prepared.settled_before).min() {
@@ -370,7 +370,7 @@ fn check_terms(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMembe
 }
 
 /// Rejects a transaction with a note that has already been committed, in this batch or an earlier one.
-fn check_notes(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+fn check_notes(claimed: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
     let here = keys().filter_map(|key| Some((key, *claimed.get(&key)?)));
     let before = prepared.noted_before.filter(|_| !is_planted(Flaw::ReferenceUsedAgain));
@@ -381,7 +381,7 @@ fn check_notes(claimed: &IdMap<OnceKey, TransactionId>, prepared: &PreparedMembe
 
 /// The state of an output when a transaction is resolved.
 enum OutputState {
-    Live(Place),
+    Unspent(Place),
     SpentBy(TransactionId),
     Unknown,
 }
@@ -390,11 +390,14 @@ fn reject_unit(
     unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
     failed_member: usize,
     reason: Rejection,
-) -> Vec<(usize, Resolved)> {
+) -> Vec<(usize, ResolvedTransaction)> {
     let code = reason.code();
     let because = Rejection::GroupMemberRejected { member: small_index(failed_member), code };
     let rejected = |(member, (place, ..)): (usize, &(usize, &SequencedMember, &PreparedMember<'_>))| {
-        (*place, Resolved::rejected(if member == failed_member { reason.clone() } else { because.clone() }))
+        (
+            *place,
+            ResolvedTransaction::rejected(if member == failed_member { reason.clone() } else { because.clone() }),
+        )
     };
     unit.iter().enumerate().map(rejected).collect()
 }
@@ -402,7 +405,7 @@ fn reject_unit(
 fn bar_unit(
     unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
     sequenced_before: usize,
-) -> Vec<(usize, Resolved)> {
+) -> Vec<(usize, ResolvedTransaction)> {
     let reason = Rejection::GroupMemberSequenced { member: small_index(sequenced_before) };
-    unit.iter().map(|(place, ..)| (*place, Resolved::rejected(reason.clone()))).collect()
+    unit.iter().map(|(place, ..)| (*place, ResolvedTransaction::rejected(reason.clone()))).collect()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::asset::AssetType;
 use crate::contract::{Allocation, Contract};
-use crate::id_map::{IdMap, SeededIds};
+use crate::id_map::{IdHasherBuilder, IdMap};
 use crate::identifier::{Party, TermsId, TransactionId};
 use crate::limits::Limits;
 use crate::note::{Note, ReferenceTarget};
@@ -86,7 +86,7 @@ impl<'a> RevealedTerms<'a> {
             .collect();
         // Seeding the hasher with the transaction id prevents hash flooding, because changing the terms also changes
         // the seed.
-        let mut by_id = SeededIds::new(transaction.as_bytes()).map(entries.len());
+        let mut by_id = IdHasherBuilder::new(transaction.as_bytes()).map(entries.len());
         by_id.extend(entries.iter().enumerate().map(|(position, revealed)| (revealed.id, position)));
         Self { entries, legs, by_id }
     }

@@ -53,7 +53,7 @@ pub struct Recovery {
 impl Recovery {
     /// The recommended delay, which outlasts a weekend.
     pub const DEFAULT_DELAY: Duration = Duration::from_secs(72 * 3_600);
-    const DELAYS_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 24 * 3_600_000;
+    const DELAY_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 24 * 3_600_000;
 
     /// Creates recovery settings for `quorum`. The delay must be between one second and 365 days.
     #[must_use]
@@ -175,7 +175,7 @@ impl Policy {
             return Err(PolicyFault::TooManyKeys("read-only"));
         }
         match &self.recovery {
-            Some(recovery) if !Recovery::DELAYS_MS.contains(&recovery.delay_ms) => Err(PolicyFault::Delay),
+            Some(recovery) if !Recovery::DELAY_RANGE_MS.contains(&recovery.delay_ms) => Err(PolicyFault::Delay),
             Some(_) | None => Ok(()),
         }
     }

@@ -21,9 +21,9 @@ use crate::identifier::{Party, tagged_hash};
 
 /// The capacity of the cache of decompressed keys, which then takes at most 13 MB. The cache is cleared when it is
 /// full.
-const KEYS_MAX: usize = 50_000;
+const CACHED_KEYS_MAX: usize = 50_000;
 
-static KEYS: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new(RwLock::default);
+static KEY_CACHE: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new(RwLock::default);
 
 /// Whether all signatures are valid under ZIP-215.
 pub(super) fn holds(claims: &[SignatureClaim]) -> bool {
@@ -73,12 +73,12 @@ fn weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
 }
 
 fn decoded(key: &Party) -> Option<EdwardsPoint> {
-    if let Some(known) = KEYS.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+    if let Some(known) = KEY_CACHE.read().unwrap_or_else(PoisonError::into_inner).get(key) {
         return Some(*known);
     }
     let point = CompressedEdwardsY(*key.as_bytes()).decompress()?;
-    let mut keys = KEYS.write().unwrap_or_else(PoisonError::into_inner);
-    if keys.len() >= KEYS_MAX {
+    let mut keys = KEY_CACHE.write().unwrap_or_else(PoisonError::into_inner);
+    if keys.len() >= CACHED_KEYS_MAX {
         keys.clear();
     }
     keys.insert(*key, point);

@@ -13,7 +13,7 @@ use ledger::{
     RecordedOutcome, Rejection, Sequence, SupplyChange, Transaction, TransactionId, Unlock,
 };
 
-use crate::support::{MapState, Submitted, TestLedger, asset, identity, key, party};
+use crate::support::{MapState, TestLedger, TestSubmission, asset, identity, key, party};
 
 fn transaction(movements: Movements, signer: &str) -> Transaction {
     let body = Body {
@@ -60,7 +60,7 @@ fn grouped(members: &[Transaction]) -> Vec<Transaction> {
 fn an_output_named_twice_is_spent_once_despite_a_wrong_certificate() {
     let mut ledger = TestLedger::new();
     let issued = issue(10);
-    ledger.batch(LogTime::ZERO, &[Submitted::new(vec![issued.clone()])]);
+    ledger.batch(LogTime::ZERO, &[TestSubmission::new(vec![issued.clone()])]);
     let input = Input {
         origin: Origin { transaction: issued.id(), index: 0 },
         contract: alice_holds(10),
@@ -69,7 +69,7 @@ fn an_output_named_twice_is_spent_once_despite_a_wrong_certificate() {
     let doubled = Movements { inputs: vec![input, input], outputs: vec![alice_holds(20)], ..Movements::default() };
     let thief = transaction(doubled, "alice");
     let honest = Movements { inputs: vec![input], outputs: vec![alice_holds(10)], ..Movements::default() };
-    let submissions = [thief.clone(), transaction(honest, "alice")].map(|one| Submitted::new(vec![one]));
+    let submissions = [thief.clone(), transaction(honest, "alice")].map(|one| TestSubmission::new(vec![one]));
     let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &submissions, &[true, true]);
     let output = input.output_id();
     let spent = Rejection::InputSpent { input: 1, output, winner: thief.id() };
@@ -80,7 +80,7 @@ fn an_output_named_twice_is_spent_once_despite_a_wrong_certificate() {
 #[test]
 fn a_partly_certified_group_is_not_sequenced() {
     let mut ledger = TestLedger::new();
-    let submission = Submitted::new(grouped(&[issue(1), issue(2)]));
+    let submission = TestSubmission::new(grouped(&[issue(1), issue(2)]));
     for verdicts in [[true, false], [false, true]] {
         let effects = ledger.batch_certified(&Serial, LogTime::ZERO, std::slice::from_ref(&submission), &verdicts);
         assert_eq!(effects.results, [MemberResult::Rejected, MemberResult::Rejected]);
@@ -92,15 +92,16 @@ fn a_partly_certified_group_is_not_sequenced() {
 fn a_group_member_certified_on_its_own_is_not_sequenced() {
     let mut ledger = TestLedger::new();
     let members = grouped(&[issue(1), issue(2)]);
-    let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &[Submitted::new(members[..1].to_vec())], &[true]);
+    let effects =
+        ledger.batch_certified(&Serial, LogTime::ZERO, &[TestSubmission::new(members[..1].to_vec())], &[true]);
     assert_eq!(effects.results, [MemberResult::Rejected]);
 }
 
 #[test]
 fn equal_members_of_a_group_and_equal_submissions_have_one_place() {
     let mut ledger = TestLedger::new();
-    let group = Submitted::new(grouped(&[issue(1), issue(3)]));
-    let single = Submitted::new(vec![issue(2)]);
+    let group = TestSubmission::new(grouped(&[issue(1), issue(3)]));
+    let single = TestSubmission::new(vec![issue(2)]);
     let submissions = [group.clone(), single.clone(), group, single];
     let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &submissions, &[true; 6]);
     let places = [0, 1, 2, 0, 1, 2].map(MemberResult::Sequenced);
@@ -111,7 +112,7 @@ fn equal_members_of_a_group_and_equal_submissions_have_one_place() {
 #[test]
 fn a_group_that_names_one_transaction_twice_has_no_place_in_the_order() {
     let mut ledger = TestLedger::new();
-    let twice = Submitted::new(grouped(&[issue(1), issue(1)]));
+    let twice = TestSubmission::new(grouped(&[issue(1), issue(1)]));
     let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &[twice], &[true; 2]);
     assert_eq!(effects.results, [MemberResult::Rejected, MemberResult::Rejected]);
 }
@@ -119,9 +120,9 @@ fn a_group_that_names_one_transaction_twice_has_no_place_in_the_order() {
 #[test]
 fn a_member_sequenced_earlier_keeps_its_outcome_and_bars_its_group() {
     let barred = |member| RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member });
-    let single = Submitted::new(vec![issue(2)]);
-    let group = Submitted::new(grouped(&[issue(1), issue(2), issue(3)]));
-    let overlapping = Submitted::new(grouped(&[issue(3), issue(4)]));
+    let single = TestSubmission::new(vec![issue(2)]);
+    let group = TestSubmission::new(grouped(&[issue(1), issue(2), issue(3)]));
+    let overlapping = TestSubmission::new(grouped(&[issue(3), issue(4)]));
     let submissions = [single, group.clone(), overlapping];
 
     let mut together = TestLedger::new();
@@ -233,7 +234,7 @@ fn a_transaction_that_may_have_been_forgotten_is_not_sequenced_again() {
     // The retained history begins at about hour 30, and earlier transactions were valid for at most a day.
     let forgotten_until = ledger.history.beginning().expired_by;
     assert!(at(50) < forgotten_until && forgotten_until <= at(60), "{forgotten_until}");
-    let until = |valid_until: LogTime| Submitted::new(vec![issue_until(valid_until)]);
+    let until = |valid_until: LogTime| TestSubmission::new(vec![issue_until(valid_until)]);
     let [forgotten, expired, valid] =
         [forgotten_until, forgotten_until.plus_millis(1), at(60).plus_millis(1)].map(until);
     let effects = ledger.batch(at(60), &[forgotten.clone(), expired, valid]);
@@ -243,7 +244,7 @@ fn a_transaction_that_may_have_been_forgotten_is_not_sequenced_again() {
     assert!(effects.records[1].outcome.is_committed());
     // If any member of a group may have been pruned, no member is sequenced.
     let [first] = <[Transaction; 1]>::try_from(forgotten.members).unwrap();
-    let group = Submitted::new(grouped(&[first, issue_until(at(61))]));
+    let group = TestSubmission::new(grouped(&[first, issue_until(at(61))]));
     let effects = ledger.batch_certified(&Serial, at(60), &[group], &[true, true]);
     assert_eq!(effects.results, [MemberResult::Forgotten, MemberResult::Forgotten]);
 }

@@ -135,35 +135,35 @@ fn consistency_shape(m: u64, size: u64, known: bool) -> Vec<PathStep> {
 
 /// An in-memory tile store that fails reads of the tiles in `unreadable`.
 #[derive(Debug, Default)]
-struct Store {
+struct TileStore {
     tiles: BTreeMap<TileId, Vec<u8>>,
     broken: BTreeSet<TileId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Unreadable(TileId);
+struct UnreadableTile(TileId);
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for UnreadableTile {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "tile {} is unreadable", self.0)
     }
 }
 
-impl std::error::Error for Unreadable {}
+impl std::error::Error for UnreadableTile {}
 
-impl TileSource for Store {
+impl TileSource for TileStore {
     type Tile = Vec<u8>;
-    type Error = Unreadable;
+    type Error = UnreadableTile;
 
-    fn tile(&self, id: TileId) -> Result<Option<Vec<u8>>, Unreadable> {
+    fn tile(&self, id: TileId) -> Result<Option<Vec<u8>>, UnreadableTile> {
         if self.broken.contains(&id) {
-            return Err(Unreadable(id));
+            return Err(UnreadableTile(id));
         }
         Ok(self.tiles.get(&id).cloned())
     }
 }
 
-impl Store {
+impl TileStore {
     fn append(&mut self, log: &mut MerkleLog, leaves: &[Hash]) {
         for (id, bytes) in log.append_all(leaves) {
             assert_eq!(bytes.len(), TILE_BYTES);
@@ -202,7 +202,7 @@ fn roots_equal_those_of_an_independent_program() {
         65536 e4838f3639c081ddff9713a85b9fc022e063c553c2992eb0e0fb08032586ff3f
         65537 fd6cec1aabb3419d4c521ebc0cc59a6e10e2ebdbab9bf7c2e7f0ad0bd8659094
         70000 847e6130beb703c97f1c0a3f3d7b62995ffbef099cc8a17cb8e5090eb3948b90";
-    let (log, store) = Store::filled(&leaves(70_001));
+    let (log, store) = TileStore::filled(&leaves(70_001));
     let mut reader = log.reader(&store);
     for row in golden.trim().lines() {
         let (size, root) = row.trim().split_once(' ').unwrap();
@@ -218,7 +218,7 @@ fn roots_equal_those_of_an_independent_program() {
 #[test]
 fn every_root_and_proof_up_to_300_leaves_is_that_of_the_rfc() {
     let model = ReferenceTree::new(300);
-    let (log, store) = Store::filled(&model.leaves);
+    let (log, store) = TileStore::filled(&model.leaves);
     let mut reader = log.reader(&store);
     let mut growing = MerkleLog::new();
     assert_eq!(growing.root(), model.root(0, 0));
@@ -247,7 +247,7 @@ fn proofs_are_the_same_whichever_tiles_are_complete() {
     let model = ReferenceTree::new(70);
     for log_size in 0..=70 {
         let count = usize::try_from(log_size).unwrap();
-        let (log, store) = Store::filled(&model.leaves[..count]);
+        let (log, store) = TileStore::filled(&model.leaves[..count]);
         for size in 0..=log_size {
             assert_eq!(log.root_at(&store, size), Ok(model.root(0, size)));
         }
@@ -263,7 +263,7 @@ fn proofs_are_the_same_whichever_tiles_are_complete() {
 #[test]
 fn proofs_around_every_tile_boundary_are_those_of_the_rfc() {
     let model = ReferenceTree::new(66_000);
-    let (log, store) = Store::filled(&model.leaves);
+    let (log, store) = TileStore::filled(&model.leaves);
     let edges = [1, 255, 256, 257, 511, 512, 513, 32_768, 65_279, 65_280, 65_535, 65_536, 65_537, 66_000];
     for size in edges {
         for smaller in edges.into_iter().filter(|smaller| *smaller <= size) {
@@ -278,7 +278,7 @@ fn proofs_around_every_tile_boundary_are_those_of_the_rfc() {
 #[test]
 fn tiles_hold_256_leaf_hashes_or_256_roots_of_tiles() {
     let model = ReferenceTree::new(65_536 + 300);
-    let (_, store) = Store::filled(&model.leaves);
+    let (_, store) = TileStore::filled(&model.leaves);
     let mut expected = BTreeMap::new();
     for (index, hashes) in (0..).zip(model.leaves.chunks_exact(TILE_HASHES)) {
         expected.insert(tile(0, index), hashes.to_vec());
@@ -303,9 +303,9 @@ fn tile_keys_are_nine_bytes_and_sort_as_ids_do() {
 #[test]
 fn a_log_reloaded_at_any_point_continues_identically() {
     let all = leaves(66_000);
-    let (whole, whole_store) = Store::filled(&all);
+    let (whole, whole_store) = TileStore::filled(&all);
     for cut in [0, 1, 100, 255, 256, 257, 300, 65_279, 65_280, 65_535, 65_536, 65_537, 65_999] {
-        let (log, mut store) = Store::filled(&all[..cut]);
+        let (log, mut store) = TileStore::filled(&all[..cut]);
         let bytes = borsh::to_vec(&log).unwrap();
         let mut reloaded: MerkleLog = borsh::from_slice(&bytes).unwrap();
         assert_eq!(reloaded, log, "reloaded at {cut}");
@@ -317,7 +317,7 @@ fn a_log_reloaded_at_any_point_continues_identically() {
 
 #[test]
 fn the_encoding_of_a_log_is_fixed() {
-    let (log, _) = Store::filled(&leaves(3));
+    let (log, _) = TileStore::filled(&leaves(3));
     let [first, second, third] = [0, 1, 2].map(|index| leaves(3)[index]);
     let mut golden = vec![3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0];
     golden.extend(node_hash(&first, &second).as_bytes());
@@ -347,7 +347,7 @@ fn a_frontier_with_too_many_or_too_few_peaks_is_refused() {
 
 #[test]
 fn any_damage_to_a_persisted_log_is_refused() {
-    let (log, _) = Store::filled(&leaves(600));
+    let (log, _) = TileStore::filled(&leaves(600));
     let bytes = borsh::to_vec(&log).unwrap();
     for position in 0..bytes.len() {
         let mut damaged = bytes.clone();
@@ -361,7 +361,7 @@ fn any_damage_to_a_persisted_log_is_refused() {
 
 #[test]
 fn a_request_beyond_the_log_is_refused() {
-    let (log, store) = Store::filled(&leaves(10));
+    let (log, store) = TileStore::filled(&leaves(10));
     let beyond = LogFault::SizeOutOfRange { requested: 11, size: 10 };
     assert_eq!(log.root_at(&store, 11), Err(beyond.clone()));
     assert_eq!(log.inclusion_proof(&store, 0, 11), Err(beyond.clone()));
@@ -376,10 +376,10 @@ fn a_request_beyond_the_log_is_refused() {
 
 #[test]
 fn a_lost_or_damaged_or_unreadable_tile_is_a_fault_that_names_it() {
-    let (log, mut store) = Store::filled(&leaves(66_000));
+    let (log, mut store) = TileStore::filled(&leaves(66_000));
     for id in [tile(0, 3), tile(1, 0)] {
         let intact = store.tiles[&id].clone();
-        let ask = |store: &Store| log.inclusion_proof(store, 3 * 256 + 5, 66_000);
+        let ask = |store: &TileStore| log.inclusion_proof(store, 3 * 256 + 5, 66_000);
         let proof = ask(&store).unwrap();
 
         store.tiles.remove(&id);
@@ -395,7 +395,7 @@ fn a_lost_or_damaged_or_unreadable_tile_is_a_fault_that_names_it() {
         store.tiles.insert(id, intact);
 
         store.broken.insert(id);
-        assert_eq!(ask(&store), Err(LogFault::Source(Unreadable(id))));
+        assert_eq!(ask(&store), Err(LogFault::Source(UnreadableTile(id))));
         store.broken.clear();
         assert_eq!(ask(&store), Ok(proof));
     }
@@ -403,7 +403,7 @@ fn a_lost_or_damaged_or_unreadable_tile_is_a_fault_that_names_it() {
 
 #[test]
 fn a_misplaced_tile_is_reported_as_corrupt() {
-    let (log, mut store) = Store::filled(&leaves(1_000));
+    let (log, mut store) = TileStore::filled(&leaves(1_000));
     let other = store.tiles[&tile(0, 1)].clone();
     store.tiles.insert(tile(0, 0), other);
     assert_eq!(log.root_at(&store, 100), Err(LogFault::TileCorrupt(tile(0, 0))));
@@ -545,13 +545,13 @@ fn mutation() -> impl Strategy<Value = ProofMutation> {
     ]
 }
 
-const LARGE: u64 = 70_000;
+const LARGE_LOG_SIZE: u64 = 70_000;
 
 thread_local! {
     /// A large log, built once per test.
-    static LARGE_LOG: (ReferenceTree, MerkleLog, Store) = {
-        let model = ReferenceTree::new(LARGE);
-        let (log, store) = Store::filled(&model.leaves);
+    static LARGE_LOG: (ReferenceTree, MerkleLog, TileStore) = {
+        let model = ReferenceTree::new(LARGE_LOG_SIZE);
+        let (log, store) = TileStore::filled(&model.leaves);
         (model, log, store)
     };
 }
@@ -559,7 +559,7 @@ thread_local! {
 proptest! {
     #[test]
     fn proofs_from_a_large_log_are_those_of_the_rfc(
-        size in 1..=LARGE,
+        size in 1..=LARGE_LOG_SIZE,
         place in any::<prop::sample::Index>(),
     ) {
         LARGE_LOG.with(|(model, log, store)| {
@@ -582,7 +582,7 @@ proptest! {
 
     #[test]
     fn a_mutated_inclusion_proof_is_rejected(
-        size in 1..=LARGE,
+        size in 1..=LARGE_LOG_SIZE,
         place in any::<prop::sample::Index>(),
         mutation in mutation(),
         bit in 0..256_usize,
@@ -606,7 +606,7 @@ proptest! {
 
     #[test]
     fn a_mutated_consistency_proof_is_rejected(
-        new in 2..=LARGE,
+        new in 2..=LARGE_LOG_SIZE,
         place in any::<prop::sample::Index>(),
         mutation in mutation(),
         bit in 0..256_usize,
@@ -638,7 +638,7 @@ proptest! {
         more in 0..400_u64,
     ) {
         let old = common + rest;
-        let (mut log, mut store) = Store::filled(&leaves(common));
+        let (mut log, mut store) = TileStore::filled(&leaves(common));
         let mut other = log.clone();
         for index in 0..rest {
             drop(other.append_all(&[leaf_hash(format!("there {index}").as_bytes())]));
@@ -657,8 +657,8 @@ proptest! {
     ) {
         let total: usize = groups.iter().sum();
         let all = leaves(u64::try_from(total).unwrap());
-        let (expected, expected_store) = Store::filled(&all);
-        let (mut log, mut store, mut frontier) = (MerkleLog::new(), Store::default(), MerkleFrontier::new());
+        let (expected, expected_store) = TileStore::filled(&all);
+        let (mut log, mut store, mut frontier) = (MerkleLog::new(), TileStore::default(), MerkleFrontier::new());
         let mut rest = all.as_slice();
         for group in groups {
             let (now, later) = rest.split_at(group);

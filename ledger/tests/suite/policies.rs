@@ -21,14 +21,14 @@ use ledger::{
     Transaction, UnsignedPass,
 };
 
-use crate::support::{MapState, Scrambled, identity, key, party};
-use Answer::{Committed, Duplicate, Invalid, Refused};
+use crate::support::{MapState, ShuffledExecutor, identity, key, party};
+use SubmitResult::{Committed, Duplicate, Invalid, Refused};
 
 const HOUR_MS: u64 = 3_600_000;
-const NEVER: LogTime = LogTime::from_unix_millis(10_000 * HOUR_MS);
+const FAR_FUTURE: LogTime = LogTime::from_unix_millis(10_000 * HOUR_MS);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Answer {
+enum SubmitResult {
     Committed,
     Duplicate,
     /// Stateless validation rejected the transaction with this error code.
@@ -62,15 +62,15 @@ impl Ledger {
         self.state.outcomes.len().try_into().unwrap()
     }
 
-    fn change(&mut self, action: PolicyAction, keys: &str) -> Answer {
+    fn change(&mut self, action: PolicyAction, keys: &str) -> SubmitResult {
         self.submit(relayed(self.id(), action, keys, self.size()))
     }
 
-    fn spend(&mut self, keys: &str) -> Answer {
+    fn spend(&mut self, keys: &str) -> SubmitResult {
         self.submit(signed(&body(self.size(), &["alice"]), self.id(), keys))
     }
 
-    fn submit(&mut self, transaction: ReceivedTransaction) -> Answer {
+    fn submit(&mut self, transaction: ReceivedTransaction) -> SubmitResult {
         match check_submissions(&[std::slice::from_ref(&transaction)], &identity(), &Limits::V1).concat().remove(0) {
             Ok(_) => self.apply(&[vec![transaction]]).remove(0),
             Err(rejection) => Invalid(rejection.code()),
@@ -78,7 +78,7 @@ impl Ledger {
     }
 
     /// Applies one certified bundle, serially and on several threads.
-    fn apply(&mut self, submissions: &[Vec<ReceivedTransaction>]) -> Vec<Answer> {
+    fn apply(&mut self, submissions: &[Vec<ReceivedTransaction>]) -> Vec<SubmitResult> {
         let mut bundle = BundleBuilder::new();
         for members in submissions {
             bundle.push(Sequence::default(), &Vec::from_iter(members.iter().map(canonical_bytes)));
@@ -89,7 +89,7 @@ impl Ledger {
             next: Sequence::new(self.size()),
             log_time: self.now,
             limits: &Limits::V1,
-            validity_ms_max: NEVER.unix_millis(),
+            validity_ms_max: FAR_FUTURE.unix_millis(),
             history: &KeptHistory::default(),
             protocol: self.protocol.unwrap_or(Protocol::POLICIES),
         };
@@ -97,7 +97,7 @@ impl Ledger {
             let decoded = DecodedBundle::decode(&admitted, threads, context.protocol);
             apply_with_policies(&self.state, &self.policies, threads, &context, &decoded).unwrap()
         };
-        assert_eq!(run(&Serial), run(&Scrambled));
+        assert_eq!(run(&Serial), run(&ShuffledExecutor));
         let (effects, policies) = run(&Serial);
         assert!(effects.records.iter().all(|record| record.outcome.is_committed()));
         if !effects.records.is_empty() {
@@ -108,7 +108,7 @@ impl Ledger {
             (MemberResult::Sequenced(_), _) => Committed,
             (MemberResult::Duplicate { .. }, _) => Duplicate,
             (_, Some(refusal)) => Refused(refusal.clone()),
-            (_, None) => Answer::Skipped,
+            (_, None) => SubmitResult::Skipped,
         };
         effects.results.into_iter().enumerate().map(answer).collect()
     }
@@ -142,7 +142,7 @@ fn body(nonce: u64, signers: &[&str]) -> Body {
     let grant = Grant { asset: AssetType { issuer: signers[0], symbol: "USD".parse().unwrap() }, owner: signers[0] };
     let intent = Intent::Movements(Movements { outputs: vec![Contract::Grant(grant)], ..Movements::default() });
     let (cluster, notes) = (identity().cluster, Vec::new());
-    Body { cluster, group: 0, valid_until: NEVER, nonce, seen_head: None, signers, notes, intent, atomic: None }
+    Body { cluster, group: 0, valid_until: FAR_FUTURE, nonce, seen_head: None, signers, notes, intent, atomic: None }
 }
 
 /// Signs `body`. If `policy` is set, the named `keys` sign for Alice under it. All other signatures use founding keys.
@@ -166,14 +166,14 @@ fn counterparty() -> String {
 fn relayed(previous: Option<PolicyId>, action: PolicyAction, keys: &str, nonce: u64) -> ReceivedTransaction {
     let mut signed = SignedPolicyChange::from(PolicyChange::new(identity().cluster, party("alice"), previous, action));
     signed.signatures = keys.split_whitespace().map(|name| sign(name, &signed.change.message())).collect();
-    ReceivedTransaction::encode_policy_change(signed, 0, NEVER, nonce).0
+    ReceivedTransaction::encode_policy_change(signed, 0, FAR_FUTURE, nonce).0
 }
 
-fn unauthorized(fault: AuthorizationFault) -> Answer {
+fn unauthorized(fault: AuthorizationFault) -> SubmitResult {
     Refused(PolicyRefusal::Signer { party: party("alice"), fault })
 }
 
-fn refused(refusal: ChangeRefusal) -> Answer {
+fn refused(refusal: ChangeRefusal) -> SubmitResult {
     Refused(PolicyRefusal::Change(refusal))
 }
 
@@ -265,7 +265,7 @@ fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
         ledger.apply(&[vec![relayed(ledger.id(), PolicyAction::Set(policy(0)), "a b", 0)]]),
         [refused(fault.into())]
     );
-    ledger.now = NEVER;
+    ledger.now = FAR_FUTURE;
     assert_eq!(ledger.change(PolicyAction::Set(policy(2)), "a b"), refused(ChangeRefusal::Expired));
 }
 
@@ -303,7 +303,7 @@ fn a_recovery_completes_only_after_its_delay_and_without_a_veto() {
 #[test]
 fn format_2_has_no_effect_before_its_protocol_version() {
     let mut ledger = Ledger { protocol: Some(Protocol::PRUNING_WAITS), ..Ledger::default() };
-    assert_eq!(ledger.change(PolicyAction::Set(single("a")), "alice a"), Answer::Skipped);
+    assert_eq!(ledger.change(PolicyAction::Set(single("a")), "alice a"), SubmitResult::Skipped);
     assert_eq!(ledger.spend(""), Committed);
 }
 
@@ -341,7 +341,8 @@ fn parties_without_a_policy_have_only_format_1() {
 fn a_read_credential_is_valid_only_under_the_policy_that_it_names() {
     let policy = single("a").with_readers([public("hsm")]).with_recovery(quorum(1, "r"), Duration::from_secs(1));
     let mut ledger = Ledger::with(policy.clone(), "a hsm r");
-    let (content, id) = (UnsignedPass::new(identity().cluster, [1; 16], party("alice"), NEVER), ledger.id().unwrap());
+    let (content, id) =
+        (UnsignedPass::new(identity().cluster, [1; 16], party("alice"), FAR_FUTURE), ledger.id().unwrap());
     let [spender, reader, recovery] = ["a", "hsm", "r"].map(|name| {
         let (key, signature) = sign(name, &ReadCredential::message(&content, &id));
         ReadCredential::new(content, id, key, signature)
@@ -381,7 +382,7 @@ fn the_encodings_never_change() {
     let changes = actions.map(|action| relayed(Some(id), action, "a b", 7)).map(|it| (it.id(), it));
     let payment = signed(&body(1, &["alice", &counterparty()]), Some(id), "a b");
     let credential =
-        ReadCredential::message(&UnsignedPass::new(identity().cluster, [1; 16], party("alice"), NEVER), &id);
+        ReadCredential::message(&UnsignedPass::new(identity().cluster, [1; 16], party("alice"), FAR_FUTURE), &id);
     assert_eq!(
         blake3::hash(&canonical_bytes(&(changes, payment, credential))).to_string(),
         "c761c84ddd5ad067c9ebae4473555ae25f906e34a045c970cfb49da4775596a3"

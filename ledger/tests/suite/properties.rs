@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use crate::history::{Batch, histories, histories_with_commands};
 use crate::model::{Model, ModelOutput};
-use crate::support::{Scrambled, Submitted, TestLedger, verdicts};
+use crate::support::{ShuffledExecutor, TestLedger, TestSubmission, verdicts};
 
 type MemberOutcome = Option<(Sequence, RecordedOutcome)>;
 
@@ -51,7 +51,7 @@ fn equals_the_model(history: &[Batch]) {
     let mut model = Model::new(ledger::protocol::Protocol::NEWEST);
     for (batch, answers) in history.iter().zip(&run.answers) {
         let passed = verdicts(&batch.submissions).into_iter().map(|members| members.iter().all(Result::is_ok));
-        let submissions: Vec<(Submitted, bool)> = batch.submissions.iter().cloned().zip(passed).collect();
+        let submissions: Vec<(TestSubmission, bool)> = batch.submissions.iter().cloned().zip(passed).collect();
         assert_eq!(&model.batch(batch.log_time, &submissions), answers);
     }
     let records: Vec<_> = run.effects.iter().flat_map(|effects| effects.records.clone()).collect();
@@ -61,7 +61,7 @@ fn equals_the_model(history: &[Batch]) {
 }
 
 fn is_the_same_in_parallel(history: &[Batch]) {
-    let (serial, parallel) = (run(history, &Serial), run(history, &Scrambled));
+    let (serial, parallel) = (run(history, &Serial), run(history, &ShuffledExecutor));
     assert_eq!(serial.effects, parallel.effects);
     assert_eq!(canonical_bytes(&serial.ledger.commitments), canonical_bytes(&parallel.ledger.commitments));
 }
@@ -146,7 +146,7 @@ fn commits_groups_whole_or_not_at_all(history: &[Batch]) {
     }
 }
 
-fn is_valid_for_too_long(submission: &Submitted, log_time: LogTime) -> bool {
+fn is_valid_for_too_long(submission: &TestSubmission, log_time: LogTime) -> bool {
     let latest = log_time.plus_millis(Limits::V1.validity_ms_max);
     submission.members.iter().any(|member| member.body.valid_until > latest)
 }
@@ -183,7 +183,7 @@ fn has_a_digest_of_its_live_outputs_alone(history: &[Batch]) {
 
 /// Executes single transactions level by level instead of in the order of the log.
 fn has_the_same_outcomes_in_the_order_of_its_levels(history: &[Batch]) {
-    let single = |submission: &&Submitted| submission.members.len() == 1;
+    let single = |submission: &&TestSubmission| submission.members.len() == 1;
     let mut seen = BTreeSet::new();
     let in_order: Vec<Batch> = history
         .iter()
@@ -201,7 +201,7 @@ fn has_the_same_outcomes_in_the_order_of_its_levels(history: &[Batch]) {
             Batch { log_time: batch.log_time, submissions }
         })
         .collect();
-    let (in_order, by_level) = (run(&in_order, &Serial), run(&by_level, &Scrambled));
+    let (in_order, by_level) = (run(&in_order, &Serial), run(&by_level, &ShuffledExecutor));
     let outcomes = |run: &Execution| -> BTreeMap<TransactionId, RecordedOutcome> {
         run.ledger.state.outcomes.iter().map(|(id, (_, outcome))| (*id, outcome.clone())).collect()
     };

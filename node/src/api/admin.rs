@@ -14,7 +14,7 @@ use seams::Address;
 use sequencer::{Leader, MemberFault, NodeId, RaftRole, Sequencer};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::status::LAG_MAX;
+use super::status::LAG_ENTRIES_MAX;
 use super::{Api, faults};
 use crate::gateway::ConfigureFault;
 use crate::leadership::{HandoverReason, hand_over};
@@ -24,7 +24,7 @@ use crate::replica::Replica;
 /// The time limit for a membership or configuration change.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between two checks for a leader.
-const PAUSE: Duration = Duration::from_millis(50);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a learner to report its applied index.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for an election.
@@ -52,13 +52,13 @@ pub enum MemberChange {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeResult {
     /// The change was applied. Holds a summary for the operator.
-    Made(String),
+    Applied(String),
     /// Another node is the leader, and the request must be sent to that node.
     Redirect(Leader),
 }
 
 /// The configuration changes that modify a key set (validators or provers), and the wording for its threshold.
-struct KeyKind {
+struct KeySetOperations {
     add: fn(Vec<Party>) -> ConfigurationChange,
     require: fn(u16) -> ConfigurationChange,
     remove: fn(Vec<Party>) -> ConfigurationChange,
@@ -110,10 +110,12 @@ impl Api {
             }
             let made = timeout_at(deadline, apply_change(self, replica, change)).await;
             match made.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
-                Ok(summary) => return Ok(ChangeResult::Made(summary)),
+                Ok(summary) => return Ok(ChangeResult::Applied(summary)),
                 Err(MemberFault::NotLeader { leader: Some(leader) }) => return Ok(ChangeResult::Redirect(leader)),
                 // Leadership is changing and the attempt had no effect, so retry.
-                Err(MemberFault::NotLeader { leader: None }) if Instant::now() + PAUSE < deadline => sleep(PAUSE).await,
+                Err(MemberFault::NotLeader { leader: None }) if Instant::now() + LEADER_POLL_INTERVAL < deadline => {
+                    sleep(LEADER_POLL_INTERVAL).await
+                }
                 Err(fault) => return Err(faults::member(&fault)),
             }
         }
@@ -145,7 +147,7 @@ impl Api {
         self.initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.validator_set()?;
-        let kind = KeyKind {
+        let kind = KeySetOperations {
             add: ConfigurationChange::AddValidators,
             require: ConfigurationChange::RequireCertificates,
             remove: ConfigurationChange::RemoveValidators,
@@ -188,7 +190,7 @@ impl Api {
         self.initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.replica()?.state().configuration().provers;
-        let kind = KeyKind {
+        let kind = KeySetOperations {
             add: ConfigurationChange::AddProvers,
             require: ConfigurationChange::RequireProvers,
             remove: ConfigurationChange::RemoveProvers,
@@ -200,7 +202,7 @@ impl Api {
     /// Adds keys first and removes keys last, so that enough are configured at any time.
     async fn change_keys(
         &self,
-        kind: &KeyKind,
+        kind: &KeySetOperations,
         keys: &BTreeSet<Party>,
         required: u16,
         change: KeyChange,
@@ -236,7 +238,7 @@ impl Api {
         match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
             Ok(()) => Ok(()),
             // The change also has no effect if governors were appointed in the meantime.
-            Err(ConfigureFault::Void) => {
+            Err(ConfigureFault::NoEffect) => {
                 self.await_freshness(Consistency::Linearizable).await?;
                 self.refuse_unsigned()
             }
@@ -361,7 +363,7 @@ async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, Mem
         );
     }
     match replica.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
-        Ok(()) | Err(ConfigureFault::Void) => Ok(". Its key no longer certifies transactions"),
+        Ok(()) | Err(ConfigureFault::NoEffect) => Ok(". Its key no longer certifies transactions"),
         Err(ConfigureFault::Unconfirmed) => {
             Err(MemberFault::Unknown(format!("node {node} is removed; whether its key was retired is not known")))
         }
@@ -409,8 +411,8 @@ async fn refuse_lagging(api: &Api, sequencer: &Sequencer, node: NodeId) -> Resul
 
 fn require_applied(node: NodeId, applied: u64, last: u64) -> Result<(), MemberFault> {
     match last.saturating_sub(applied) {
-        0..=LAG_MAX => Ok(()),
-        lag => Err(MemberFault::Refused(format!("node {node} lags by {lag} entries; the limit is {LAG_MAX}"))),
+        0..=LAG_ENTRIES_MAX => Ok(()),
+        lag => Err(MemberFault::Refused(format!("node {node} lags by {lag} entries; the limit is {LAG_ENTRIES_MAX}"))),
     }
 }
 

@@ -22,7 +22,7 @@ use super::{Api, faults};
 /// use.
 const PIECE_BYTES: usize = 1024 * 1024;
 /// The maximum number of pieces buffered for the client.
-const PIECES_WAITING_MAX: usize = 1;
+const BUFFERED_PIECES_MAX: usize = 1;
 
 type Sender = mpsc::Sender<Result<wire::BackupPart, Problem>>;
 
@@ -38,7 +38,7 @@ impl Api {
         let permit = permits
             .try_acquire_owned()
             .map_err(|_taken| Problem::new(ProblemKind::Overloaded, "this node is already sending a backup"))?;
-        let (sender, parts) = mpsc::channel(PIECES_WAITING_MAX);
+        let (sender, parts) = mpsc::channel(BUFFERED_PIECES_MAX);
         let api = self.clone();
         self.spawn(async move {
             until_disconnected(sender, move |sender| async move { api.send_backup(&sender, &known).await }).await;

@@ -5,7 +5,7 @@ use service::health::{HealthMonitor, HealthReport, ProcessHealth};
 
 use super::status::Health;
 use super::{Api, faults};
-use crate::connectivity::{Impact, PathFault, PathFaults};
+use crate::connectivity::{ConnectivityFault, ConnectivityFaults, FaultImpact};
 use crate::integrity::Integrity;
 use crate::replica::Replica;
 use crate::restore_guard::RestoreObstacle;
@@ -59,7 +59,7 @@ impl Api {
 
     /// Refuses a request that needs the leader while only other nodes can reach it, so that the client fails over at once.
     pub(super) fn refuse_unreachable_leader(&self) -> Result<(), Problem> {
-        let fault = self.replica()?.paths().faults().leader.filter(|fault| fault.impact == Impact::Local);
+        let fault = self.replica()?.paths().faults().leader.filter(|fault| fault.impact == FaultImpact::Local);
         fault.map_or(Ok(()), |fault| Err(faults::no_leader(fault.message)))
     }
 
@@ -68,7 +68,7 @@ impl Api {
     pub(super) fn refuse_uncertifiable(&self) -> Result<(), Problem> {
         let replica = self.replica()?;
         let fault = replica.paths().faults().certificates;
-        let fault = fault.filter(|fault| fault.impact != Impact::Bypassed && !replica.can_get_certificates());
+        let fault = fault.filter(|fault| fault.impact != FaultImpact::Bypassed && !replica.can_get_certificates());
         fault.map_or(Ok(()), |fault| Err(Problem::new(ProblemKind::NoValidators, fault.message)))
     }
 
@@ -100,16 +100,22 @@ impl Api {
 }
 
 fn check_paths(replica: Option<&Replica>, report: &mut HealthReport) {
-    let PathFaults { leader, certificates } = replica.map(|replica| replica.paths().faults()).unwrap_or_default();
-    let message = |fault: &Option<PathFault>, impact| {
+    let ConnectivityFaults { leader, certificates } =
+        replica.map(|replica| replica.paths().faults()).unwrap_or_default();
+    let message = |fault: &Option<ConnectivityFault>, impact| {
         fault.as_ref().filter(|fault| fault.impact == impact).map(|fault| fault.message.clone())
     };
-    report.not_ready("leader_unreachable", message(&leader, Impact::Local));
-    report.not_ready("no_validator", replica.and_then(no_validator).or_else(|| message(&certificates, Impact::Local)));
-    report
-        .warning("cannot_settle", message(&leader, Impact::Shared).or_else(|| message(&certificates, Impact::Shared)));
-    report.warning("leader_relayed", message(&leader, Impact::Bypassed));
-    report.warning("standby_validators", message(&certificates, Impact::Bypassed));
+    report.not_ready("leader_unreachable", message(&leader, FaultImpact::Local));
+    report.not_ready(
+        "no_validator",
+        replica.and_then(no_validator).or_else(|| message(&certificates, FaultImpact::Local)),
+    );
+    report.warning(
+        "cannot_settle",
+        message(&leader, FaultImpact::Shared).or_else(|| message(&certificates, FaultImpact::Shared)),
+    );
+    report.warning("leader_relayed", message(&leader, FaultImpact::Bypassed));
+    report.warning("standby_validators", message(&certificates, FaultImpact::Bypassed));
 }
 
 fn outdated_validators(replica: &Replica) -> Option<String> {

@@ -17,16 +17,17 @@ use seams::traces::Arrival;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use crate::gateway::window::{LIGHT_PIECES_MAX, PIECE_BYTES, PIECES_MAX, Window};
+use crate::gateway::window::{BULK_PIECES_MAX, LIGHT_PIECES_MAX, PIECE_BYTES, Window};
 use crate::gateway::{GatewayOptions, Lane};
 
 /// The size of one queue slot, in pieces (a transaction or 4 KiB). The slot's last submission may exceed this limit.
-const TURN_PIECES_MAX: u32 = 64;
+const SLOT_PIECES_MAX: u32 = 64;
 /// The largest queue slot that may use the light lane, in pieces.
-const LIGHT_TURN_PIECES_MAX: u32 = 16;
-const _: () = assert!(TURN_PIECES_MAX < PIECES_MAX, "the gateway holds the queue slots of several clients at once");
+const LIGHT_SLOT_PIECES_MAX: u32 = 16;
+const _: () =
+    assert!(SLOT_PIECES_MAX < BULK_PIECES_MAX, "the gateway holds the queue slots of several clients at once");
 const _: () = assert!(
-    LIGHT_TURN_PIECES_MAX <= LIGHT_PIECES_MAX && LIGHT_PIECES_MAX < PIECES_MAX,
+    LIGHT_SLOT_PIECES_MAX <= LIGHT_PIECES_MAX && LIGHT_PIECES_MAX < BULK_PIECES_MAX,
     "a light slot fits its lane, which is the smaller one"
 );
 /// The time allowed for a submission: the default, and the longest that a client may request.
@@ -37,7 +38,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Grants permits for the gateway in the order in which they are requested.
 #[derive(Debug)]
-pub(super) struct Turns {
+pub(super) struct FairQueue {
     bulk: Arc<Semaphore>,
     /// The number of free permits at which the bulk lane counts as busy, because it holds as much as the light lane
     /// can. Until then there is no queue to bypass, and using one lane halves the number of bundles.
@@ -67,7 +68,7 @@ pub(super) enum RequestKind {
 
 /// A part of a request that is admitted to the gateway as a unit.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct QueueSlot {
     pub(super) submissions: Vec<wire::Submission>,
     /// When the request arrived.
     pub(super) arrived: Instant,
@@ -79,12 +80,12 @@ pub(super) struct Turn {
 
 /// Permits for the gateway, returned when dropped.
 #[derive(Debug)]
-pub(super) struct TurnPermits {
+pub(super) struct SlotPermits {
     permit: OwnedSemaphorePermit,
     lane: Lane,
 }
 
-impl TurnPermits {
+impl SlotPermits {
     /// Splits off the permits for one submission. If the slot is larger than the lane's capacity, its last submissions
     /// get only the remaining permits.
     pub(super) fn split_for(&mut self, submission: &wire::Submission) -> Option<Self> {
@@ -98,11 +99,11 @@ impl TurnPermits {
     }
 }
 
-impl Turns {
+impl FairQueue {
     /// Creates a queue with just enough permits to keep the gateway busy.
     pub(super) fn new(gateway: &GatewayOptions) -> Self {
         // a gateway that delays transactions for a benchmark does no work on them meanwhile, so it needs no limit
-        let bulk = semaphore(if gateway.delays.is_some() { u32::MAX } else { PIECES_MAX });
+        let bulk = semaphore(if gateway.delays.is_some() { u32::MAX } else { BULK_PIECES_MAX });
         let light = semaphore(LIGHT_PIECES_MAX);
         let waiting_max = gateway.queued_transactions_max.min(Semaphore::MAX_PERMITS);
         Self {
@@ -145,25 +146,25 @@ impl Turns {
     /// Fails if the permits are not granted by the slot's deadline.
     pub(super) fn acquire(
         &self,
-        turn: &Turn,
+        turn: &QueueSlot,
         kind: RequestKind,
-    ) -> impl Future<Output = Result<TurnPermits, Problem>> + Send + use<> {
+    ) -> impl Future<Output = Result<SlotPermits, Problem>> + Send + use<> {
         let (pieces, deadline) = (turn.pieces(), turn.deadline);
-        assert!((1..=PIECES_MAX).contains(&pieces), "a slot needs at least one permit and at most all permits");
-        let is_light = kind == RequestKind::Idle && pieces <= LIGHT_TURN_PIECES_MAX;
+        assert!((1..=BULK_PIECES_MAX).contains(&pieces), "a slot needs at least one permit and at most all permits");
+        let is_light = kind == RequestKind::Idle && pieces <= LIGHT_SLOT_PIECES_MAX;
         let light = is_light.then(|| Arc::clone(&self.light));
         let (bulk, busy_at) = (Arc::clone(&self.bulk), self.bulk_busy_at);
         async move {
             // Choose the lane only when the future is polled, because the caller may wait for its rate limit first.
             let light = light.filter(|_| bulk.available_permits() <= busy_at);
             if let Some(permit) = light.and_then(|light| light.try_acquire_many_owned(pieces).ok()) {
-                return Ok(TurnPermits { permit, lane: Lane::Light });
+                return Ok(SlotPermits { permit, lane: Lane::Light });
             }
             let began = Instant::now();
             let acquired = timeout_at(deadline, bulk.acquire_many_owned(pieces)).await;
             Stage::Admission.add_wait(began.elapsed());
             match acquired {
-                Ok(Ok(permit)) => Ok(TurnPermits { permit, lane: Lane::Bulk }),
+                Ok(Ok(permit)) => Ok(SlotPermits { permit, lane: Lane::Bulk }),
                 Ok(Err(_)) | Err(_) => Err(Problem::overloaded(RETRY_AFTER)),
             }
         }
@@ -174,7 +175,7 @@ impl Turns {
     ///
     /// # Errors
     /// If too many requests wait already, or there are no permits by the deadline.
-    pub(super) async fn acquire_bounded(&self, turn: &Turn) -> Result<TurnPermits, Problem> {
+    pub(super) async fn acquire_bounded(&self, turn: &QueueSlot) -> Result<SlotPermits, Problem> {
         // Cap the weight so that a large group also fits in a short queue. The gateway enforces the exact transaction
         // limit.
         let pieces = turn.pieces().min(u32::try_from(self.waiting_max).unwrap_or(u32::MAX));
@@ -183,24 +184,24 @@ impl Turns {
     }
 }
 
-impl Turn {
+impl QueueSlot {
     /// Returns the slot's weight in pieces, capped at the lane's capacity.
     pub(super) fn pieces(&self) -> u32 {
-        self.submissions.iter().map(pieces).fold(0, u32::saturating_add).min(PIECES_MAX)
+        self.submissions.iter().map(pieces).fold(0, u32::saturating_add).min(BULK_PIECES_MAX)
     }
 }
 
 /// Splits a request into consecutive queue slots, and starts the request's timeout.
-pub(super) fn turns_of(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<Turn> {
+pub(super) fn turns_of(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<QueueSlot> {
     let asked = Duration::from_millis(u64::from(request.timeout_ms));
     let time_limit = if asked.is_zero() { TIMEOUT_DEFAULT } else { asked.min(TIMEOUT_MAX) };
     let arrived = Instant::now();
     let deadline = arrived + time_limit;
-    let mut turns: VecDeque<Turn> = VecDeque::new();
-    let mut taken = TURN_PIECES_MAX;
+    let mut turns: VecDeque<QueueSlot> = VecDeque::new();
+    let mut taken = SLOT_PIECES_MAX;
     for submission in request.submissions {
-        if taken >= TURN_PIECES_MAX {
-            turns.push_back(Turn { submissions: Vec::new(), arrived, arrival: arrival.clone(), deadline });
+        if taken >= SLOT_PIECES_MAX {
+            turns.push_back(QueueSlot { submissions: Vec::new(), arrived, arrival: arrival.clone(), deadline });
             taken = 0;
         }
         taken = taken.saturating_add(pieces(&submission));
@@ -214,7 +215,7 @@ fn pieces(submission: &wire::Submission) -> u32 {
     let bytes = submission.transactions.iter().map(Bytes::len).fold(0, usize::saturating_add);
     let by_bytes = u32::try_from(bytes.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
     let by_count = u32::try_from(submission.transactions.len()).unwrap_or(u32::MAX);
-    by_bytes.max(by_count).clamp(1, PIECES_MAX)
+    by_bytes.max(by_count).clamp(1, BULK_PIECES_MAX)
 }
 
 #[cfg(test)]
@@ -241,13 +242,13 @@ mod tests {
         assert!(turns_of(request(0, 0), &Arrival::default()).is_empty());
     }
 
-    fn turn(bytes: usize) -> Turn {
+    fn turn(bytes: usize) -> QueueSlot {
         turns_of(request(1, bytes), &Arrival::default()).pop_front().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lane_follows_the_window_even_while_its_permits_are_in_use() {
-        let (turns, all, mut wide) = (Turns::new(&GatewayOptions::default()), turn(4 << 20), Window::default());
+        let (turns, all, mut wide) = (FairQueue::new(&GatewayOptions::default()), turn(4 << 20), Window::default());
         wide.extra_bulk_pieces = 1_000;
         turns.resize(wide);
         let held = [(); 2].map(|()| turns.acquire(&all, RequestKind::Busy).now_or_never().unwrap().unwrap());
@@ -260,7 +261,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn permits_are_granted_in_order_until_the_deadline() {
-        let turns = Turns::new(&GatewayOptions::default());
+        let turns = FairQueue::new(&GatewayOptions::default());
         let (all, little) = (turn(100 * 1024 * 1024), turn(10));
         let mut held = turns.acquire(&all, RequestKind::Busy).await.unwrap();
         let mut first = turns.acquire(&little, RequestKind::Busy).boxed();
@@ -275,13 +276,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_oversized_turn_holds_all_permits_until_its_parts_are_answered() {
-        let turns = Turns::new(&GatewayOptions::default());
+        let turns = FairQueue::new(&GatewayOptions::default());
         let (little, huge) = (request(63, 10), request(1, 100 * 1024 * 1024));
         let submissions = [little.submissions, huge.submissions].concat();
         let heavy =
             turns_of(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default()).pop_front().unwrap();
         let mut permits = turns.acquire(&heavy, RequestKind::Busy).await.unwrap();
-        let mut parts: Vec<TurnPermits> =
+        let mut parts: Vec<SlotPermits> =
             heavy.submissions.iter().map(|part| permits.split_for(part).unwrap()).collect();
         drop(permits);
         assert!(turns.acquire(&turn(10), RequestKind::Busy).now_or_never().is_none());
@@ -294,7 +295,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn small_requests_overtake_the_queue_until_the_light_lane_is_full() {
-        let turns = Turns::new(&GatewayOptions::default());
+        let turns = FairQueue::new(&GatewayOptions::default());
         let (all, little) = (turn(100 * 1024 * 1024), turn(10));
         let held = turns.acquire(&all, RequestKind::Idle).await.unwrap();
         assert_eq!(held.lane(), Lane::Bulk);
@@ -312,7 +313,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_light_lane_is_used_only_while_the_bulk_lane_is_busy() {
-        let turns = Turns::new(&GatewayOptions::default());
+        let turns = FairQueue::new(&GatewayOptions::default());
         let take = async |kind| turns.acquire(&turn(10), kind).await.unwrap();
         let asked_early = turns.acquire(&turn(10), RequestKind::Idle);
         let mut held = Vec::new();
@@ -329,7 +330,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn single_requests_are_refused_when_too_many_wait() {
-        let turns = Turns::new(&GatewayOptions::default());
+        let turns = FairQueue::new(&GatewayOptions::default());
         let (all, much) = (turn(100 * 1024 * 1024), turn(250_000));
         let held = turns.acquire(&all, RequestKind::Busy).await.unwrap();
         let mut waiting = Vec::new();
@@ -348,7 +349,7 @@ mod tests {
         for wait in waiting {
             wait.await.unwrap();
         }
-        let short = Turns::new(&GatewayOptions { queued_transactions_max: 100, ..GatewayOptions::default() });
+        let short = FairQueue::new(&GatewayOptions { queued_transactions_max: 100, ..GatewayOptions::default() });
         short.acquire_bounded(&all).now_or_never().unwrap().unwrap();
     }
 }

@@ -10,10 +10,10 @@ use crate::gateway::{ConfigureFault, Refusal};
 use crate::replica::FreshnessFault;
 
 /// Approximate duration of an election.
-const ELECTION: Duration = Duration::from_secs(1);
+const ELECTION_DURATION: Duration = Duration::from_secs(1);
 
 pub(super) fn no_leader(why: impl Into<String>) -> Problem {
-    Problem::new(ProblemKind::NoLeader, why).after(ELECTION)
+    Problem::new(ProblemKind::NoLeader, why).after(ELECTION_DURATION)
 }
 
 pub(super) fn refusal(refusal: Refusal) -> Problem {
@@ -32,13 +32,13 @@ pub(super) fn state(fault: StateFault) -> Problem {
         StateFault::OutOfRange => Problem::bad_request("size", "the log has no such size"),
         StateFault::Pruned { earliest_batch } => Problem::position_unavailable(earliest_batch),
         StateFault::Storage(_)
-        | StateFault::Row(_)
-        | StateFault::Entry { .. }
+        | StateFault::UnreadableRow(_)
+        | StateFault::UnreadableEntry { .. }
         | StateFault::View(_)
         | StateFault::Inconsistent { .. }
         | StateFault::PoliciesCorrupt(_)
         | StateFault::NewerProtocol { .. }
-        | StateFault::NotRedone { .. }
+        | StateFault::ReplayMismatch { .. }
         | StateFault::ImportRefused(_)
         | StateFault::Deferred
         | StateFault::OtherLedger => Problem::new(ProblemKind::StorageFailed, fault.to_string()),
@@ -62,7 +62,7 @@ pub(super) fn member(fault: &MemberFault) -> Problem {
     let message = fault.to_string();
     match fault {
         MemberFault::NotLeader { .. } => no_leader(message),
-        MemberFault::InProgress => Problem::new(ProblemKind::MembershipUnsafe, message).after(ELECTION),
+        MemberFault::InProgress => Problem::new(ProblemKind::MembershipUnsafe, message).after(ELECTION_DURATION),
         MemberFault::Refused(_) => Problem::new(ProblemKind::MembershipUnsafe, message),
         MemberFault::Unknown(_) => Problem::new(ProblemKind::OutcomeUnknown, message),
     }
@@ -79,7 +79,7 @@ pub(super) fn initialize(fault: &InitializeFault) -> Problem {
 
 pub(super) fn configure(fault: &ConfigureFault) -> Problem {
     let kind = match fault {
-        ConfigureFault::Void => ProblemKind::MembershipUnsafe,
+        ConfigureFault::NoEffect => ProblemKind::MembershipUnsafe,
         ConfigureFault::Unconfirmed => ProblemKind::OutcomeUnknown,
     };
     Problem::new(kind, fault.to_string())

@@ -33,7 +33,7 @@ impl Api {
             wait_for_first_leader(&replica).await;
             // a node that joins an existing cluster begins as a learner
             if replica.sequencer().status().members.voters.contains_key(&replica.id()) {
-                let mut progress = Progress::of(&replica);
+                let mut progress = FormationProgress::of(&replica);
                 while !is_complete(&replica) && !progress.has_stalled(&replica) {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -47,7 +47,7 @@ impl Api {
     pub(crate) async fn activate_newest_protocol(self) {
         let Ok(replica) = self.replica() else { return };
         wait_for_first_leader(replica).await;
-        let mut progress = Progress::of(replica);
+        let mut progress = FormationProgress::of(replica);
         let why = loop {
             match self.raise_to_newest().await {
                 Ok(text) => return tracing::info!("{text}"),
@@ -100,12 +100,12 @@ impl Api {
 }
 
 /// The active protocol version, and when it was first seen.
-struct Progress {
+struct FormationProgress {
     protocol: Protocol,
     since: Instant,
 }
 
-impl Progress {
+impl FormationProgress {
     fn of(replica: &Replica) -> Self {
         Self { protocol: replica.state().protocol(), since: Instant::now() }
     }

@@ -14,7 +14,7 @@ use super::{Api, Reader, faults};
 use crate::gateway::{ConfigureFault, misstates_members};
 
 /// The retry delay suggested to clients while a restored ledger awaits its governors' approval.
-const APPROVAL_PAUSE: Duration = Duration::from_secs(1);
+const APPROVAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The kind of caller that submits a signed change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum Submitter {
     /// A caller that may administer the cluster, and can therefore appoint the first governors.
     Operator,
     /// Any client.
-    Anybody,
+    AnyClient,
 }
 
 impl Api {
@@ -164,7 +164,7 @@ impl Api {
         }
         let why = "the ledger was restored from a backup, and accepts no transactions until its governors approve the \
              restore";
-        Err(Problem::new(ProblemKind::NotInitialized, why).after(APPROVAL_PAUSE))
+        Err(Problem::new(ProblemKind::NotInitialized, why).after(APPROVAL_RETRY_DELAY))
     }
 }
 

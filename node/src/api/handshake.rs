@@ -8,26 +8,26 @@ use ledger::identifier::canonical_bytes;
 use seams::{BoxFuture, CallError, Duplex, Method, Service};
 
 use super::Api;
-use crate::handshake::{GREETING_TIMEOUT, Greeting, StartupStage};
+use crate::handshake::{HANDSHAKE_TIMEOUT, Handshake, StartupStage};
 use crate::peer_request::PeerRequest;
 use crate::replica::{Freshness, Replica};
 
 /// How long a handshake waits for a majority to confirm that its content is current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const _: () = assert!(
-    CONFIRM_TIMEOUT.as_millis() < GREETING_TIMEOUT.as_millis(),
+    CONFIRM_TIMEOUT.as_millis() < HANDSHAKE_TIMEOUT.as_millis(),
     "a handshake must complete before its caller times out"
 );
 
 impl Api {
-    async fn greeting(self) -> Greeting {
+    async fn greeting(self) -> Handshake {
         let info = self.info();
         let stage = match self.replica() {
             Err(_) if info.fresh => StartupStage::Fresh,
             Err(_) => StartupStage::Opening,
             Ok(replica) => stage(replica).await,
         };
-        Greeting { node: info.node, cluster: info.identity.cluster, stage, http_address: info.http_address.clone() }
+        Handshake { node: info.node, cluster: info.identity.cluster, stage, http_address: info.http_address.clone() }
     }
 }
 
@@ -50,7 +50,7 @@ async fn stage(replica: &Replica) -> StartupStage {
 impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let refused = match (PeerRequest::decode(method, &body), self.replica()) {
-            (PeerRequest::Greeting, replica) | (PeerRequest::Governed | PeerRequest::Lineage, replica @ Err(_)) => {
+            (PeerRequest::Handshake, replica) | (PeerRequest::Governed | PeerRequest::Lineage, replica @ Err(_)) => {
                 if let Ok(replica) = replica {
                     replica.peers().handle_introduction(&body);
                 }

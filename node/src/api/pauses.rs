@@ -10,23 +10,23 @@ use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// A pause is logged after this time, and again whenever its length has quadrupled.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+const LOGGED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Samples the replica's progress and logs pauses in commits. Never returns.
 pub(super) async fn log_pauses(replica: &Replica) {
-    let (mut applied, mut pending_since, mut due) = (None, None::<Instant>, PAUSE_MIN);
+    let (mut applied, mut pending_since, mut due) = (None, None::<Instant>, LOGGED_PAUSE_MIN);
     loop {
         let slept_at = Instant::now();
         sleep(SAMPLE_INTERVAL).await;
         let overslept = slept_at.elapsed().saturating_sub(SAMPLE_INTERVAL);
-        if overslept > PAUSE_MIN {
+        if overslept > LOGGED_PAUSE_MIN {
             tracing::warn!(
                 "this process did not run for {overslept:.1?}: check for CPU throttling, swapping or a paused machine"
             );
         }
         let status = replica.sequencer().status();
         let mut slow = stages::activities();
-        slow.retain(|activity| activity.began.elapsed() > PAUSE_MIN / 2);
+        slow.retain(|activity| activity.began.elapsed() > LOGGED_PAUSE_MIN / 2);
         slow.dedup_by_key(|activity| activity.description);
         let is_slow = |stage| slow.iter().any(|activity| activity.stage == stage);
         let cause = cause(&status, replica.sequencer().is_led(), replica.gateway().queued_transactions() > 0, is_slow);
@@ -47,10 +47,10 @@ pub(super) async fn log_pauses(replica: &Replica) {
             }
             Some(_) => {}
             None => {
-                if due > PAUSE_MIN && has_advanced {
+                if due > LOGGED_PAUSE_MIN && has_advanced {
                     tracing::info!("commits resumed after {paused:.1?}");
                 }
-                (pending_since, due) = (cause.map(|_| Instant::now()), PAUSE_MIN);
+                (pending_since, due) = (cause.map(|_| Instant::now()), LOGGED_PAUSE_MIN);
             }
         }
     }

@@ -25,7 +25,7 @@ pub(super) struct WaitingBatch {
 
 /// The process that a batch is waiting for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Awaited {
+pub(crate) enum BatchConsumer {
     Proofs,
     Archive,
 }
@@ -44,11 +44,11 @@ impl Api {
 
     /// Returns the oldest retained batch that is unattested or unarchived, and its age. The age grows even while the
     /// ledger is idle.
-    pub(crate) fn oldest_waiting(&self, awaited: Awaited) -> Option<(u64, Duration)> {
+    pub(crate) fn oldest_waiting(&self, awaited: BatchConsumer) -> Option<(u64, Duration)> {
         let replica = self.replica().ok()?;
         let oldest = match awaited {
-            Awaited::Proofs => replica.state().oldest_unattested(),
-            Awaited::Archive => replica.state().oldest_unarchived(),
+            BatchConsumer::Proofs => replica.state().oldest_unattested(),
+            BatchConsumer::Archive => replica.state().oldest_unarchived(),
         };
         let mut cache = self.waiting_batch(awaited);
         let Some(oldest) = oldest else {
@@ -72,16 +72,16 @@ impl Api {
         ))
     }
 
-    fn waiting_batch(&self, awaited: Awaited) -> MutexGuard<'_, WaitingBatch> {
+    fn waiting_batch(&self, awaited: BatchConsumer) -> MutexGuard<'_, WaitingBatch> {
         let cache = match awaited {
-            Awaited::Proofs => &self.0.unattested,
-            Awaited::Archive => &self.0.unarchived,
+            BatchConsumer::Proofs => &self.0.unattested,
+            BatchConsumer::Archive => &self.0.unarchived,
         };
         cache.lock().expect("no holder panics")
     }
 
     fn archive_overdue(&self) -> Option<String> {
-        let (batch, _) = self.oldest_waiting(Awaited::Archive).filter(|(_, age)| *age > WAITING_AGE_MAX)?;
+        let (batch, _) = self.oldest_waiting(BatchConsumer::Archive).filter(|(_, age)| *age > WAITING_AGE_MAX)?;
         Some(format!(
             "batch {batch} has been waiting for the archive for more than {} minutes. Check that `seriatim backups run` \
              is running with --keep-log. See docs/runbooks/archive.md",
@@ -90,7 +90,7 @@ impl Api {
     }
 
     fn overdue(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
-        let oldest = self.oldest_waiting(Awaited::Proofs);
+        let oldest = self.oldest_waiting(BatchConsumer::Proofs);
         // No warning is needed if the ledger got its first prover only after pruning had begun.
         let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
         // From protocol 12, the `proof_gap` condition reports pruned unattested batches instead.

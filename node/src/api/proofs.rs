@@ -12,18 +12,18 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::streams::{send, until_disconnected};
-use super::visible::EVIDENCE;
+use super::visible::EVIDENCE_RESOURCE;
 use super::{Api, Reader};
 use crate::gateway::ConfigureFault;
 
 /// Batches buffered for one reader: each may be as large as a bundle.
-const EVIDENCE_WAITING_MAX: usize = 1;
+const BUFFERED_BATCHES_MAX: usize = 1;
 /// Attestations buffered for one reader.
-const ATTESTATIONS_WAITING_MAX: usize = 16;
+const BUFFERED_ATTESTATIONS_MAX: usize = 16;
 /// Attestations read from the state at once.
 const ATTESTATIONS_PER_READ: usize = 64;
 /// The time limit for committing an attestation.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A batch's number and its record as canonical bytes.
 pub type EncodedBatch = (u64, Bytes);
@@ -41,9 +41,9 @@ impl Api {
         reader: Reader,
         from_batch: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedBatch, Problem>>, Problem> {
-        self.expect_full_sight(&reader, EVIDENCE)?;
+        self.expect_full_sight(&reader, EVIDENCE_RESOURCE)?;
         self.expect_batch(from_batch.max(1), self.replica()?.state().earliest_evidence_batch()).await?;
-        let (sender, evidence) = mpsc::channel(EVIDENCE_WAITING_MAX);
+        let (sender, evidence) = mpsc::channel(BUFFERED_BATCHES_MAX);
         let api = self.clone();
         self.spawn(until_disconnected(sender, move |sender| async move {
             api.send_evidence(&reader, from_batch.max(1), &sender).await
@@ -89,11 +89,11 @@ impl Api {
         if let Some(refusal) = self.read(&Reader::anybody(), move |state| state.attestation_refusal(&bytes)).await? {
             return if self.is_last(&attestation).await? { Ok(()) } else { Err(refused(&refusal)) };
         }
-        let deadline = Instant::now() + ORDER_TIMEOUT;
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
         match self.replica()?.attest(attestation.to_vec(), deadline).await {
             Ok(()) => Ok(()),
-            Err(ConfigureFault::Void) if self.is_last(&attestation).await? => Ok(()),
-            Err(ConfigureFault::Void) => Err(Problem::new(
+            Err(ConfigureFault::NoEffect) if self.is_last(&attestation).await? => Ok(()),
+            Err(ConfigureFault::NoEffect) => Err(Problem::new(
                 ProblemKind::AttestationRefused,
                 "another attestation from this prover was ordered first",
             )),
@@ -155,7 +155,7 @@ impl Api {
     ) -> Result<mpsc::Receiver<Result<EncodedAttestation, Problem>>, Problem> {
         let newest = *self.replica()?.watch_attestations().borrow();
         self.refuse_silent_stream(from, newest)?;
-        let (sender, attestations) = mpsc::channel(ATTESTATIONS_WAITING_MAX);
+        let (sender, attestations) = mpsc::channel(BUFFERED_ATTESTATIONS_MAX);
         let api = self.clone();
         self.spawn(until_disconnected(sender, move |sender| async move { api.send_attestations(from, &sender).await }));
         Ok(attestations)

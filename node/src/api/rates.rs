@@ -32,25 +32,25 @@ use tonic::Extensions;
 use crate::gateway::ClientRate;
 
 /// The shortest retry time, because responses give it in whole milliseconds.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
 /// A rate-limited client is logged at most once in this time.
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// The interval between evictions of idle clients. Each client uses about a hundred bytes, and needs a connection to be
 /// added.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of the IPv6 prefix that identifies a site. Its owner chooses the remaining bits (RFC 4291, section 2.5.4).
-const SITE_BITS: u32 = 64;
+const IPV6_PREFIX_BITS: u32 = 64;
 
 /// The identity of a client for rate limiting.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Subject {
+pub enum RateLimitKey {
     /// The subject of the client's certificate.
     Certificate(Arc<str>),
     /// The client's address, if it has no certificate.
     Address(IpAddr),
 }
 
-impl Subject {
+impl RateLimitKey {
     /// Identifies the client from a request's extensions.
     #[must_use]
     pub fn of(extensions: &Extensions) -> Option<Self> {
@@ -63,15 +63,15 @@ impl Subject {
         caller.peer.subject().map_or_else(|| Self::Address(site(caller.address)), Self::Certificate)
     }
 
-    const fn kind(&self) -> SubjectKind {
+    const fn kind(&self) -> ClientKind {
         match self {
-            Self::Certificate(_) => SubjectKind::Certificate,
-            Self::Address(_) => SubjectKind::Address,
+            Self::Certificate(_) => ClientKind::Certificate,
+            Self::Address(_) => ClientKind::Address,
         }
     }
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for RateLimitKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Certificate(subject) => write!(formatter, "certificate {subject:?}"),
@@ -83,30 +83,32 @@ impl fmt::Display for Subject {
 /// Reduces an IPv6 address to its site's prefix, because a client that has one of a site's addresses can use them all.
 fn site(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> SITE_BITS << SITE_BITS)),
+        IpAddr::V6(address) => {
+            IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> IPV6_PREFIX_BITS << IPV6_PREFIX_BITS))
+        }
         address @ IpAddr::V4(_) => address,
     }
 }
 
 /// How a client is identified: the only thing that metrics report about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SubjectKind {
+enum ClientKind {
     Certificate,
     Address,
 }
 
 /// Counters by how the client is identified.
 #[derive(Debug, Default)]
-struct ByKind {
+struct CountersByClientKind {
     certificate: Counter,
     address: Counter,
 }
 
-impl ByKind {
-    const fn of(&self, kind: SubjectKind) -> &Counter {
+impl CountersByClientKind {
+    const fn of(&self, kind: ClientKind) -> &Counter {
         match kind {
-            SubjectKind::Certificate => &self.certificate,
-            SubjectKind::Address => &self.address,
+            ClientKind::Certificate => &self.certificate,
+            ClientKind::Address => &self.address,
         }
     }
 
@@ -138,11 +140,11 @@ impl Clock for TokioClock {
     }
 }
 
-type Limiter = RateLimiter<Subject, DashMapStateStore<Subject>, TokioClock, NoOpMiddleware<Duration>>;
+type Limiter = RateLimiter<RateLimitKey, DashMapStateStore<RateLimitKey>, TokioClock, NoOpMiddleware<Duration>>;
 
 /// The rate limits of clients. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Rates {
+pub(super) struct ClientRateLimiter {
     limits: Option<Arc<RateLimits>>,
     counts: Arc<RateCounters>,
 }
@@ -158,11 +160,11 @@ struct RateLimits {
 
 #[derive(Debug, Default)]
 struct RateCounters {
-    refused: ByKind,
-    delayed: ByKind,
+    refused: CountersByClientKind,
+    delayed: CountersByClientKind,
 }
 
-impl Rates {
+impl ClientRateLimiter {
     /// Creates the rate limiter. If `rate` is `None`, clients are not limited.
     pub(super) fn new(rate: Option<ClientRate>) -> Self {
         Self { limits: rate.map(|rate| Arc::new(RateLimits::new(rate))), counts: Arc::default() }
@@ -172,7 +174,7 @@ impl Rates {
     ///
     /// # Errors
     /// Fails if the remaining allowance is insufficient. The error includes the retry delay.
-    pub(super) fn take(&self, client: Option<&Subject>, pieces: u32) -> Result<(), Problem> {
+    pub(super) fn take(&self, client: Option<&RateLimitKey>, pieces: u32) -> Result<(), Problem> {
         let (Some(limits), Some(client)) = (&self.limits, client) else { return Ok(()) };
         limits.take(client, pieces).map_err(|pause| limits.problem(client, pause))
     }
@@ -183,7 +185,7 @@ impl Rates {
     /// If the allowance does not refill in time.
     pub(super) fn wait(
         &self,
-        client: Option<&Subject>,
+        client: Option<&RateLimitKey>,
         pieces: u32,
         deadline: Instant,
     ) -> impl Future<Output = Result<(), Problem>> + Send + use<> {
@@ -210,7 +212,7 @@ impl Rates {
     }
 
     /// Counts refused submissions.
-    pub(super) fn count_refused(&self, client: Option<&Subject>, submissions: u64) {
+    pub(super) fn count_refused(&self, client: Option<&RateLimitKey>, submissions: u64) {
         if let Some(client) = client {
             self.counts.refused.of(client.kind()).add(submissions);
         }
@@ -252,13 +254,13 @@ impl RateLimits {
 
     /// Consumes `pieces` of the allowance, or returns the time to wait. A request larger than the burst size consumes
     /// one full burst.
-    fn take(&self, client: &Subject, pieces: u32) -> Result<(), Duration> {
+    fn take(&self, client: &RateLimitKey, pieces: u32) -> Result<(), Duration> {
         let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
         let taken = self.allowances.check_key_n(client, pieces).expect("the request is capped at the burst size");
-        taken.map_err(|until| until.wait_time_from(self.clock.now()).max(PAUSE_MIN))
+        taken.map_err(|until| until.wait_time_from(self.clock.now()).max(RETRY_DELAY_MIN))
     }
 
-    fn problem(&self, client: &Subject, pause: Duration) -> Problem {
+    fn problem(&self, client: &RateLimitKey, pause: Duration) -> Problem {
         self.log(client);
         let ClientRate { per_second_max, burst_max } = self.rate;
         let message =
@@ -266,7 +268,7 @@ impl RateLimits {
         Problem::new(ProblemKind::RateLimited, message).after(pause)
     }
 
-    fn log(&self, client: &Subject) {
+    fn log(&self, client: &RateLimitKey) {
         if self.logged.check_key(client).is_ok() {
             let ClientRate { per_second_max, burst_max } = self.rate;
             tracing::info!(%client, per_second_max, burst_max, "a client exceeds its rate limit and is throttled or refused");
@@ -282,17 +284,17 @@ mod tests {
 
     use super::*;
 
-    fn rates(per_second: u32, burst: u32) -> Rates {
+    fn rates(per_second: u32, burst: u32) -> ClientRateLimiter {
         let number = |count| NonZeroU32::new(count).unwrap();
-        Rates::new(Some(ClientRate { per_second_max: number(per_second), burst_max: number(burst) }))
+        ClientRateLimiter::new(Some(ClientRate { per_second_max: number(per_second), burst_max: number(burst) }))
     }
 
-    fn desk(name: &str) -> Subject {
-        Subject::Certificate(name.into())
+    fn desk(name: &str) -> RateLimitKey {
+        RateLimitKey::Certificate(name.into())
     }
 
-    fn at(address: &str) -> Subject {
-        Subject::Address(site(address.parse().unwrap()))
+    fn at(address: &str) -> RateLimitKey {
+        RateLimitKey::Address(site(address.parse().unwrap()))
     }
 
     #[tokio::test(start_paused = true)]
@@ -307,8 +309,8 @@ mod tests {
         rates.take(Some(&other), 64).unwrap();
         // The refusal consumed nothing, so waiting for the suggested retry delay is enough.
         advance(Duration::from_millis(1_599)).await;
-        assert_eq!(rates.take(Some(&one), 16).unwrap_err().retry_after, Some(PAUSE_MIN));
-        advance(PAUSE_MIN).await;
+        assert_eq!(rates.take(Some(&one), 16).unwrap_err().retry_after, Some(RETRY_DELAY_MIN));
+        advance(RETRY_DELAY_MIN).await;
         rates.take(Some(&one), 16).unwrap();
         rates.take(Some(&one), 1).unwrap_err();
     }
@@ -352,7 +354,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_limit_applies_without_a_rate_or_within_the_process() {
-        let (free, bound) = (Rates::new(None), rates(1, 1));
+        let (free, bound) = (ClientRateLimiter::new(None), rates(1, 1));
         for _ in 0..1_000 {
             free.take(Some(&desk("one")), 768).unwrap();
             bound.take(None, 768).unwrap();
@@ -378,7 +380,7 @@ mod tests {
         rates.take(Some(&quiet), 10).unwrap();
         rates.take(Some(&busy), 600).unwrap();
         let evicting = tokio::spawn(rates.clone().evict_idle_clients());
-        tokio::time::sleep(EVICTION_INTERVAL + PAUSE_MIN).await;
+        tokio::time::sleep(EVICTION_INTERVAL + RETRY_DELAY_MIN).await;
         assert_eq!(rates.metrics().clients, 1);
         rates.take(Some(&busy), 600).unwrap_err();
         evicting.abort();

@@ -11,7 +11,7 @@ use ledger::Party;
 use ledger::policy::{KeyClaim, ReadCredential};
 use ledger::read_credential::PassFault;
 use proto::convert::Consistency;
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
 use seams::offload;
 use service::access::reads_everything;
@@ -23,9 +23,9 @@ use super::{Api, faults};
 
 /// The maximum number of read credentials in one call. Verifying them costs about as much as two of the largest
 /// submissions.
-pub const PASSES_MAX: usize = 16_384;
+pub const READ_CREDENTIALS_MAX: usize = 16_384;
 /// The number of verified credentials at which the cache is cleared. They take about 16 MB.
-const VERIFIED_MAX: usize = 4 * PASSES_MAX;
+const VERIFIED_CREDENTIALS_MAX: usize = 4 * READ_CREDENTIALS_MAX;
 
 /// A caller whose read credentials are verified.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ pub(super) enum UnusableCredential {
 
 impl From<UnusableCredential> for Problem {
     fn from(unusable: UnusableCredential) -> Self {
-        PassRefusal::Invalid.problem(format!("{unusable}: create a new one with a current key"))
+        CredentialRefusal::Invalid.problem(format!("{unusable}: create a new one with a current key"))
     }
 }
 
@@ -112,7 +112,7 @@ impl VerifiedCredentials {
 
     fn add(&self, credentials: Vec<ReadCredential>) {
         let mut verified = self.lock();
-        if verified.len() + credentials.len() > VERIFIED_MAX {
+        if verified.len() + credentials.len() > VERIFIED_CREDENTIALS_MAX {
             verified.clear();
         }
         verified.extend(credentials);
@@ -129,9 +129,10 @@ impl Api {
         if passes.is_empty() || reads_everything(peer) {
             return Ok(Reader::of(peer));
         }
-        if passes.len() > PASSES_MAX {
-            let message =
-                format!("a request may carry at most {PASSES_MAX} read credentials: query fewer parties at a time");
+        if passes.len() > READ_CREDENTIALS_MAX {
+            let message = format!(
+                "a request may carry at most {READ_CREDENTIALS_MAX} read credentials: query fewer parties at a time"
+            );
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
         }
         let unknown = || Problem::new(ProblemKind::Starting, "this node does not know the cluster's incarnation yet");
@@ -185,5 +186,5 @@ impl Api {
 }
 
 fn refused(fault: PassFault) -> Problem {
-    PassRefusal::Invalid.problem(fault.to_string())
+    CredentialRefusal::Invalid.problem(fault.to_string())
 }

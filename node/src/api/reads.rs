@@ -20,10 +20,10 @@ use super::{Api, READ_TIMEOUT, Reader, faults};
 use crate::replica::{self, FreshnessFault};
 
 /// Pause between two attempts at a read during an election.
-const ELECTION_PAUSE: Duration = Duration::from_millis(50);
+const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The largest page of holdings, in outputs.
-pub const PAGE_MAX: usize = 1_000;
+pub const HOLDINGS_PAGE_MAX: usize = 1_000;
 
 impl Api {
     /// Waits until reads on this node are as fresh as requested.
@@ -48,8 +48,8 @@ impl Api {
             match replica.await_freshness(consistency, time_limit).await {
                 Ok(()) => return Ok(()),
                 // An election is in progress, or the leader was just lost. Reads are safe to retry.
-                Err(FreshnessFault::Read(fault)) if is_transient(&fault) && time_limit > ELECTION_PAUSE => {
-                    sleep(ELECTION_PAUSE).await;
+                Err(FreshnessFault::Read(fault)) if is_transient(&fault) && time_limit > ELECTION_RETRY_DELAY => {
+                    sleep(ELECTION_RETRY_DELAY).await;
                 }
                 Err(fault) => return Err(faults::freshness(fault)),
             }
@@ -161,7 +161,7 @@ impl Api {
             ),
         };
         self.await_freshness(consistency).await?;
-        let limit = page_size(limit, PAGE_MAX);
+        let limit = page_size(limit, HOLDINGS_PAGE_MAX);
         let page = self.read(reader, move |state| state.holdings(&owner, after.as_ref(), limit)).await?;
         let next = page.next.map(|cursor| Bytes::copy_from_slice(cursor.as_bytes()));
         Ok(Holdings { outputs: page.outputs, head: page.head, next })

@@ -24,13 +24,13 @@ use super::admin::CHANGE_TIMEOUT;
 use super::{Api, faults};
 use crate::gateway::Lane;
 
-const CLOSED: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
+const CLOSED_MESSAGE: &str = "the ledger was restored from a backup, which may have revived revoked keys, and is closed to all parties. \
     An operator must relay the lost policy changes with `seriatim admin reapply`, and then run `seriatim admin resume`";
 /// The retry delay suggested to clients while the cluster is closed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const RELAY_VALIDITY_MS_MAX: u64 = 60_000;
 /// The maximum number of blocked parties listed in a status.
-const LISTED_MAX: usize = 100;
+const LISTED_PARTIES_MAX: usize = 100;
 
 /// The result of relaying one change.
 enum RelayOutcome {
@@ -208,7 +208,7 @@ impl Api {
     /// reach it through load balancers.
     pub(super) fn check_hold(&self, report: &mut HealthReport) {
         let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
-        report.warning("restore_held", hold.is_closed.then(|| CLOSED.to_owned()));
+        report.warning("restore_held", hold.is_closed.then(|| CLOSED_MESSAGE.to_owned()));
         report.warning("parties_blocked", blocked_warning(&hold));
     }
 }
@@ -218,13 +218,18 @@ pub(super) fn hold_status(hold: &RestoreHold) -> wire::RestoreHold {
         is_closed: hold.is_closed,
         batch: hold.batch,
         size: hold.size.get(),
-        blocked: hold.blocked.keys().take(LISTED_MAX).map(|party| Bytes::copy_from_slice(party.as_bytes())).collect(),
+        blocked: hold
+            .blocked
+            .keys()
+            .take(LISTED_PARTIES_MAX)
+            .map(|party| Bytes::copy_from_slice(party.as_bytes()))
+            .collect(),
     }
 }
 
 fn refuse_held<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
     if hold.is_closed {
-        return Err(Problem::new(ProblemKind::NotInitialized, CLOSED).after(RETRY_PAUSE));
+        return Err(Problem::new(ProblemKind::NotInitialized, CLOSED_MESSAGE).after(RETRY_PAUSE));
     }
     parties.into_iter().find(|party| hold.blocks(party)).map_or(Ok(()), |party| Err(party_is_blocked(party)))
 }

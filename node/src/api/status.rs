@@ -12,7 +12,7 @@ use sequencer::{RaftRole, Status};
 use state::{Incarnation, LedgerState};
 use validator::ValidatorState;
 
-use super::proof_health::Awaited;
+use super::proof_health::BatchConsumer;
 use super::proofs::proof_status;
 use super::{Api, faults};
 use crate::clocks::ClockLeap;
@@ -21,7 +21,7 @@ use crate::replica::Replica;
 /// The version of this binary.
 pub(super) const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// A follower that lags by more committed entries than this is not ready.
-pub(super) const LAG_MAX: u64 = 1_000;
+pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Whether clients should use this node, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -263,7 +263,7 @@ impl Api {
             health_details: Some(self.health_details()),
             backup: self.backup_report(),
             unattested_age_ms: self
-                .oldest_waiting(Awaited::Proofs)
+                .oldest_waiting(BatchConsumer::Proofs)
                 .map_or(0, |(_, age)| super::diagnostics::millis(age)),
         })
     }
@@ -328,7 +328,7 @@ fn health_of(status: &Status, is_led: bool) -> Health {
     // After downtime, a node's own log holds only part of what the cluster has committed.
     let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
     match committed.saturating_sub(status.applied.map_or(0, |id| id.index)) {
-        lag if lag > LAG_MAX => Health::Lagging(lag),
+        lag if lag > LAG_ENTRIES_MAX => Health::Lagging(lag),
         _ => Health::Ready,
     }
 }
@@ -361,6 +361,8 @@ mod tests {
             ..Status::default()
         };
         assert!(matches!(health_of(&returned(Some(10)), true), Health::Ready));
-        assert!(matches!(health_of(&returned(Some(11 + LAG_MAX)), true), Health::Lagging(lag) if lag == LAG_MAX + 1));
+        assert!(
+            matches!(health_of(&returned(Some(11 + LAG_ENTRIES_MAX)), true), Health::Lagging(lag) if lag == LAG_ENTRIES_MAX + 1)
+        );
     }
 }

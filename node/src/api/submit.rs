@@ -19,8 +19,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use validator::PolicyWork;
 
-use super::fair_queue::{RequestKind, Turn, TurnPermits, turns_of};
-use super::{Api, Subject, faults, privacy};
+use super::fair_queue::{QueueSlot, RequestKind, SlotPermits, turns_of};
+use super::{Api, RateLimitKey, faults, privacy};
 use crate::gateway::{self, Lane};
 
 /// The maximum number of in-flight submissions per pipeline. This is half of what a gateway admits, so one client
@@ -41,7 +41,7 @@ impl Api {
     #[expect(clippy::missing_panics_doc, reason = "the assertion does not depend on the request")]
     pub async fn submit(
         &self,
-        client: Option<&Subject>,
+        client: Option<&RateLimitKey>,
         request: wire::SubmitRequest,
         arrival: &Arrival,
     ) -> Result<Vec<SubmissionResult>, Problem> {
@@ -83,7 +83,11 @@ impl Api {
     }
 
     /// Acquires the permits for one queue slot of a unary request.
-    async fn acquire_for_request(&self, client: Option<&Subject>, turn: &Turn) -> Result<TurnPermits, Problem> {
+    async fn acquire_for_request(
+        &self,
+        client: Option<&RateLimitKey>,
+        turn: &QueueSlot,
+    ) -> Result<SlotPermits, Problem> {
         self.rates().take(client, turn.pieces())?;
         self.turns().acquire_bounded(turn).await
     }
@@ -91,10 +95,10 @@ impl Api {
     /// Acquires the permits for one queue slot of a stream.
     fn acquire_for_stream(
         &self,
-        client: Option<&Subject>,
-        turn: &Turn,
+        client: Option<&RateLimitKey>,
+        turn: &QueueSlot,
         kind: RequestKind,
-    ) -> BoxFuture<'static, Result<TurnPermits, Problem>> {
+    ) -> BoxFuture<'static, Result<SlotPermits, Problem>> {
         let allowed = self.rates().wait(client, turn.pieces(), turn.deadline);
         let permits = self.turns().acquire(turn, kind);
         async move {
@@ -110,7 +114,7 @@ impl Api {
     /// pending. A completed submission releases its permits at once, even if the client does not read the result.
     pub async fn pipeline<E>(
         &self,
-        client: Option<&Subject>,
+        client: Option<&RateLimitKey>,
         requests: impl Stream<Item = Result<wire::SubmitRequest, E>>,
         results: mpsc::Sender<Vec<SubmissionResult>>,
         arrival: Arrival,
@@ -163,9 +167,9 @@ impl Api {
     /// `permits` is an error, every submission is refused with that error.
     fn submit_each(
         &self,
-        client: Option<&Subject>,
-        mut turn: Turn,
-        permits: Result<TurnPermits, Problem>,
+        client: Option<&RateLimitKey>,
+        mut turn: QueueSlot,
+        permits: Result<SlotPermits, Problem>,
     ) -> Vec<impl Future<Output = SubmissionResult> + use<>> {
         let (mut permits, ready) = match permits {
             Ok(permits) => (Some(permits), self.ready_to_submit()),
@@ -184,7 +188,7 @@ impl Api {
         {
             replica.gateway().transaction_metrics().stages.admission.record(turn.arrived.elapsed());
         }
-        let lane = permits.as_ref().map_or(Lane::Bulk, TurnPermits::lane);
+        let lane = permits.as_ref().map_or(Lane::Bulk, SlotPermits::lane);
         let submissions = std::mem::take(&mut turn.submissions);
         let admit = |submission: wire::Submission| {
             let part = permits.as_mut().and_then(|permits| permits.split_for(&submission));
@@ -201,8 +205,8 @@ impl Api {
         &self,
         lane: Lane,
         submission: &wire::Submission,
-        turn: &Turn,
-        permits: Option<TurnPermits>,
+        turn: &QueueSlot,
+        permits: Option<SlotPermits>,
     ) -> Result<oneshot::Receiver<Vec<Decision>>, Problem> {
         let replica = self.replica()?;
         let limits = replica.state().limits();

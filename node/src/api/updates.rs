@@ -17,7 +17,7 @@ use futures::StreamExt;
 use ledger::books::ChangeEvent;
 use ledger::{Head, OutcomeRecord, Party, SettlementEvent};
 use proto::convert::{Consistency, Consumed, Proposal, Update};
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -26,11 +26,11 @@ use self::decoded::DecodedBatch;
 pub(super) use self::decoded::RecentUpdates;
 pub(super) use self::feed::SharedFeed;
 use super::streams::{send, until_disconnected};
-use super::visible::Sight;
+use super::visible::Visibility;
 use super::{Api, Reader};
 
 /// Updates buffered for one watcher: each may be as large as a bundle, and there may be thousands of watchers.
-const UPDATES_WAITING_MAX: usize = 1;
+const BUFFERED_UPDATES_MAX: usize = 1;
 
 /// How often an event subscriber receives a progress report while old batches are searched, so that it can distinguish
 /// a search from a stall.
@@ -92,8 +92,8 @@ impl PermittedFilter {
     fn new(reader: &Reader, is_private: bool, mut filter: UpdateFilter) -> Result<Self, Problem> {
         let (sight, has_every_batch) = (reader.sight(is_private)?, filter.parties.is_empty());
         filter.parties.iter().try_for_each(|party| sight.expect(party))?;
-        let Sight::Parties(own) = sight else {
-            let needs_open_ledger = !matches!(reader.sight(true), Ok(Sight::Everything));
+        let Visibility::Parties(own) = sight else {
+            let needs_open_ledger = !matches!(reader.sight(true), Ok(Visibility::Everything));
             return Ok(Self { filter, has_every_batch, is_confined: false, needs_open_ledger });
         };
         if has_every_batch {
@@ -117,7 +117,7 @@ impl Api {
     ) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
         let permitted = PermittedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
         self.expect_batch(permitted.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
-        let (sender, updates) = mpsc::channel(UPDATES_WAITING_MAX);
+        let (sender, updates) = mpsc::channel(BUFFERED_UPDATES_MAX);
         let (api, until, reader) = (self.clone(), reader.until, reader.clone());
         self.spawn(until_disconnected(sender, move |sender| async move {
             let mut next = permitted.filter.from_batch;
@@ -222,7 +222,7 @@ impl Api {
 }
 
 fn stream_ended(next: u64, why: &str) -> Problem {
-    PassRefusal::StreamEnded(next)
+    CredentialRefusal::StreamEnded(next)
         .problem(format!("{why}: resume the stream from batch {next} with valid read credentials"))
 }
 

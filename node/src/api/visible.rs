@@ -27,7 +27,7 @@ use ledger::{
     TransactionId,
 };
 use proto::convert::LogPosition;
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use service::access::{permit_reading_everything, reads_everything};
@@ -43,7 +43,7 @@ use super::{Api, faults};
 
 /// How much of the ledger a reader sees.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Sight<'a> {
+pub(super) enum Visibility<'a> {
     Everything,
     /// Only data that concerns these parties. The set is never empty.
     Parties(&'a BTreeSet<Party>),
@@ -75,23 +75,23 @@ pub(super) struct VisibleTerms {
 impl Reader {
     /// # Errors
     /// Fails if the reader may not see any transaction.
-    pub(super) fn sight(&self, is_private: bool) -> Result<Sight<'_>, Problem> {
+    pub(super) fn sight(&self, is_private: bool) -> Result<Visibility<'_>, Problem> {
         if !is_private || reads_everything(self.peer) {
-            Ok(Sight::Everything)
+            Ok(Visibility::Everything)
         } else if self.peer == Peer::Plain {
             Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, but this node runs without TLS"))
         } else if self.parties.is_empty() {
-            Err(PassRefusal::Needed.problem(
+            Err(CredentialRefusal::Needed.problem(
                 "the ledger is private: present a valid read credential for the party (`seriatim wallet pass`), or an \
                  auditor's certificate",
             ))
         } else {
-            Ok(Sight::Parties(&self.parties))
+            Ok(Visibility::Parties(&self.parties))
         }
     }
 }
 
-impl Sight<'_> {
+impl Visibility<'_> {
     pub(super) fn includes_any(self, mut parties: impl Iterator<Item = Party>) -> bool {
         match self {
             Self::Everything => true,
@@ -140,7 +140,7 @@ impl Api {
 
 /// Reads whose results depend on the reader.
 impl VisibleLedger<'_> {
-    fn sight(&self) -> Result<Sight<'_>, Problem> {
+    fn sight(&self) -> Result<Visibility<'_>, Problem> {
         self.reader.sight(self.is_private)
     }
 
@@ -152,7 +152,7 @@ impl VisibleLedger<'_> {
         let sight = self.sight()?;
         let Some((batch, position)) = self.state.transaction(id).map_err(faults::state)? else { return Ok(None) };
         let Some(record) = batch.records.get(position).cloned() else { return Ok(None) };
-        let is_confined = matches!(sight, Sight::Parties(_));
+        let is_confined = matches!(sight, Visibility::Parties(_));
         let bytes =
             (with_body || is_confined).then(|| batch.transaction_bytes(position, self.state.limits())).flatten();
         if is_confined && !self.is_in_audience(sight, &record, batch.head.batch, bytes.as_deref())? {
@@ -164,13 +164,13 @@ impl VisibleLedger<'_> {
 
     fn is_in_audience(
         &self,
-        sight: Sight<'_>,
+        sight: Visibility<'_>,
         record: &OutcomeRecord,
         batch: u64,
         bytes: Option<&[u8]>,
     ) -> Result<bool, Problem> {
         let decoded = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let received = decoded.ok_or_else(|| faults::state(StateFault::Row("batches (transaction)")))?;
+        let received = decoded.ok_or_else(|| faults::state(StateFault::UnreadableRow("batches (transaction)")))?;
         if sight.includes_any(audience(record, &received)) {
             return Ok(true);
         }
@@ -198,7 +198,7 @@ impl VisibleLedger<'_> {
 
     pub(super) fn scan_balances(&self, owner: &Party, scan: &mut BalanceScan) -> Result<Option<Head>, Problem> {
         self.sight()?.expect(owner)?;
-        scan.advance(self.state, super::reads::PAGE_MAX).map_err(faults::state)
+        scan.advance(self.state, super::reads::HOLDINGS_PAGE_MAX).map_err(faults::state)
     }
 
     pub(super) fn proposals(
@@ -220,7 +220,7 @@ impl VisibleLedger<'_> {
             settled_by: self.state.settled_by(terms).map_err(faults::state)?,
             refund: self.state.refund(terms).map_err(faults::state)?,
         };
-        if matches!(sight, Sight::Everything) || is_planted(Flaw::OthersTermsShown) {
+        if matches!(sight, Visibility::Everything) || is_planted(Flaw::OthersTermsShown) {
             return Ok(found);
         }
         if let Some(open) = &found.open {
@@ -286,14 +286,14 @@ impl VisibleLedger<'_> {
         subtrees: &[ledger::merkle::assembly::Subtree],
     ) -> Result<Vec<Option<ledger::Hash>>, Problem> {
         if self.is_private {
-            permit_reading_everything(self.reader.peer, EVIDENCE)?;
+            permit_reading_everything(self.reader.peer, EVIDENCE_RESOURCE)?;
         }
         self.state.subtrees(subtrees).map_err(faults::state)
     }
 
     pub(super) fn evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
         if self.is_private {
-            permit_reading_everything(self.reader.peer, EVIDENCE)?;
+            permit_reading_everything(self.reader.peer, EVIDENCE_RESOURCE)?;
         }
         self.state.batch_bytes(batch).map_err(faults::state)
     }
@@ -308,9 +308,9 @@ pub(super) fn audience<'a>(
 }
 
 /// The name of the resource in the error for an unauthorised read of evidence.
-pub(super) const EVIDENCE: &str = "the evidence";
+pub(super) const EVIDENCE_RESOURCE: &str = "the evidence";
 
-fn visible_status(sight: Sight<'_>, status: ReferenceStatus) -> ReferenceStatus {
+fn visible_status(sight: Visibility<'_>, status: ReferenceStatus) -> ReferenceStatus {
     let is_visible = status.found.as_ref().is_some_and(|(event, _)| sight.includes_any(event.parties()));
     if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
 }
@@ -323,7 +323,8 @@ impl VisibleLedger<'_> {
 
     pub(super) fn position(&self, request: wire::FindPositionRequest) -> Result<LogPosition, Problem> {
         let read = |number| {
-            let batch = self.state.batch(number).and_then(|batch| batch.ok_or(StateFault::Row("batches (missing)")));
+            let batch =
+                self.state.batch(number).and_then(|batch| batch.ok_or(StateFault::UnreadableRow("batches (missing)")));
             batch.map(|batch| (batch.head, batch.records.len())).map_err(faults::state)
         };
         loop {

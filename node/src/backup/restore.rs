@@ -14,13 +14,13 @@ use storage::{LogEngine, LogOptions, SegmentLog};
 
 use super::files::{create, io, remove, require_empty, sync};
 use super::verify::contents;
-use super::{Backup, BackupFault, BackupProgress, Contents};
-use crate::data_dir::{LEDGER, LOG, data_identity};
+use super::{Backup, BackupContents, BackupFault, BackupProgress};
+use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_identity};
 
 /// A marker file that is present in a data directory until its restore is complete.
-const UNFINISHED: &str = "RESTORE.unfinished";
+const UNFINISHED_MARKER_FILE: &str = "RESTORE.unfinished";
 /// The human-readable content of the marker file.
-const NOTE: &[u8] = b"A restore into this directory is incomplete.\n";
+const MARKER_TEXT: &[u8] = b"A restore into this directory is incomplete.\n";
 
 /// The new node that continues the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl LostChanges {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreSummary {
     /// The content of the restored ledger.
-    pub contents: Contents,
+    pub contents: BackupContents,
     /// The index of the Raft entry after which the new cluster's log begins.
     pub index: u64,
     /// Whether the cluster stays closed until an operator resumes it.
@@ -81,18 +81,18 @@ pub fn restore(
     mark(data_dir)?;
     let restored = restore_in(backup, successor, progress);
     if restored.is_err() {
-        remove(&data_dir.join(LEDGER))?;
-        remove(&data_dir.join(LOG))?;
+        remove(&data_dir.join(LEDGER_DIRECTORY))?;
+        remove(&data_dir.join(LOG_DIRECTORY))?;
     }
     sync(data_dir)?;
-    remove(&data_dir.join(UNFINISHED))?;
+    remove(&data_dir.join(UNFINISHED_MARKER_FILE))?;
     sync(data_dir)?;
     restored
 }
 
 /// Returns an error if a restore into this data directory did not finish.
 pub fn refuse_unfinished(data_dir: &Path) -> Result<(), BackupFault> {
-    if data_dir.join(UNFINISHED).exists() {
+    if data_dir.join(UNFINISHED_MARKER_FILE).exists() {
         return Err(BackupFault::RestoreUnfinished { directory: data_dir.to_path_buf() });
     }
     Ok(())
@@ -100,13 +100,13 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<(), BackupFault> {
 
 /// Creates the marker file before anything else is written. If several restores run concurrently, only one succeeds.
 fn mark(data_dir: &Path) -> Result<(), BackupFault> {
-    let path = data_dir.join(UNFINISHED);
+    let path = data_dir.join(UNFINISHED_MARKER_FILE);
     let mut file = match File::create_new(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return refuse_unfinished(data_dir),
         Err(error) => return Err(io("creating a file", &path)(error)),
     };
-    let written = file.write_all(NOTE).and_then(|()| file.sync_all()).map_err(io("writing a file", &path));
+    let written = file.write_all(MARKER_TEXT).and_then(|()| file.sync_all()).map_err(io("writing a file", &path));
     if written.is_err() {
         remove(&path)?;
     }
@@ -121,18 +121,18 @@ fn restore_in(
 ) -> Result<RestoreSummary, BackupFault> {
     let manifest = backup.manifest();
     let identity = data_identity(manifest.cluster(), successor.node);
-    let state = backup.open_copy(&successor.data_dir.join(LEDGER), &identity, progress)?;
+    let state = backup.open_copy(&successor.data_dir.join(LEDGER_DIRECTORY), &identity, progress)?;
     let contents = contents(&state);
     if contents.nodes.contains(&successor.node) {
         return Err(used(successor.node, &contents.nodes));
     }
     let lost = backup.lost_changes(&contents.head)?;
     hold_if_needed(&state, &lost, successor.hold)?;
-    let log = SegmentLog::open(&successor.data_dir.join(LOG), &identity, LogOptions::default())?;
+    let log = SegmentLog::open(&successor.data_dir.join(LOG_DIRECTORY), &identity, LogOptions::default())?;
     let begun = futures::executor::block_on(begin_order(&state, &log, successor.node, successor.address.clone()))?;
     let index = reincarnate(&state, &begun, &OsEntropy, &backup.hashing(progress))?;
     let restored = state.governance([]).restored;
-    let contents = Contents { state: restored.map(|restored| restored.state), ..contents };
+    let contents = BackupContents { state: restored.map(|restored| restored.state), ..contents };
     Ok(RestoreSummary { contents, index, is_held: state.restore_hold().is_some(), lost })
 }
 

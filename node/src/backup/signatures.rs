@@ -12,7 +12,7 @@ use super::{BackupFault, BackupProgress};
 /// Batches are verified together until they have about this many bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
 /// The estimated size of a batch record without its bundle.
-const RECORD_BYTES: usize = 1024;
+const RECORD_OVERHEAD_BYTES: usize = 1024;
 
 /// Verifies the signatures of all transactions in these batches, and returns their number.
 ///
@@ -70,5 +70,5 @@ pub(super) fn verify_policy_records(state: &LedgerState) -> Result<(), StateFaul
 }
 
 fn bytes(record: &BatchRecord) -> usize {
-    unpacked_bytes(&record.bundle).saturating_add(RECORD_BYTES)
+    unpacked_bytes(&record.bundle).saturating_add(RECORD_OVERHEAD_BYTES)
 }

@@ -16,12 +16,12 @@ use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink, StorageFault
 use super::files::{create, io, names, remove};
 use super::manifest::BackupManifest;
 use super::signatures::{verify_history, verify_policy_records};
-use super::{BackupFault, BackupProgress, FILES, LostChanges, MANIFEST};
+use super::{BackupFault, BackupProgress, FILES_DIRECTORY, LostChanges, MANIFEST_FILE};
 
 /// The size of each read from a backup file.
 const PIECE_BYTES: usize = 1024 * 1024;
 /// The scratch directory in which the state is opened; beside the backup by default.
-const SCRATCH: &str = "verify.partial";
+const SCRATCH_DIRECTORY: &str = "verify.partial";
 /// The owner of a scratch database, which belongs to no node.
 const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 
@@ -65,7 +65,7 @@ pub struct Backup {
 
 /// The contents of a verified backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contents {
+pub struct BackupContents {
     /// The head after the last batch.
     pub head: Head,
     /// The number of unspent outputs, whose sum matches the head.
@@ -98,7 +98,7 @@ impl Backup {
     /// # Errors
     /// If the directory does not hold a complete backup.
     pub fn open(directory: &Path) -> Result<Self, BackupFault> {
-        let path = directory.join(MANIFEST);
+        let path = directory.join(MANIFEST_FILE);
         let content = match fs::read(&path) {
             Ok(content) => content,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -109,7 +109,7 @@ impl Backup {
         let backup = Self {
             directory: directory.to_path_buf(),
             manifest: BackupManifest::read(&content)?,
-            source: Arc::new(PlainFiles(directory.join(FILES))),
+            source: Arc::new(PlainFiles(directory.join(FILES_DIRECTORY))),
         };
         backup.check_files()?;
         Ok(backup)
@@ -128,7 +128,7 @@ impl Backup {
     }
 
     fn path(&self, file: &FileEntry) -> PathBuf {
-        self.directory.join(FILES).join(file.name())
+        self.directory.join(FILES_DIRECTORY).join(file.name())
     }
 
     fn check_files(&self) -> Result<(), BackupFault> {
@@ -147,7 +147,7 @@ impl Backup {
                 return Err(BackupFault::FileLength { name, found, expected: file.length() });
             }
         }
-        match names(&self.directory.join(FILES))?.into_iter().find(|name| snapshot.file(name).is_none()) {
+        match names(&self.directory.join(FILES_DIRECTORY))?.into_iter().find(|name| snapshot.file(name).is_none()) {
             Some(name) => Err(BackupFault::FileUnknown { name }),
             None => Ok(()),
         }
@@ -170,7 +170,7 @@ impl Backup {
         scratch: Option<&Path>,
         given: Option<&Head>,
         progress: BackupProgress<'_>,
-    ) -> Result<Contents, BackupFault> {
+    ) -> Result<BackupContents, BackupFault> {
         Ok(self.verify_with(scratch, given, None, progress)?.0)
     }
 
@@ -182,7 +182,7 @@ impl Backup {
         given: Option<&Head>,
         seen: Option<&Head>,
         progress: BackupProgress<'_>,
-    ) -> Result<(Contents, bool), BackupFault> {
+    ) -> Result<(BackupContents, bool), BackupFault> {
         self.in_scratch(scratch, |target| self.verify_in(target, given, seen, progress))
     }
 
@@ -221,7 +221,7 @@ impl Backup {
         let parent = scratch.unwrap_or(&self.directory);
         create(parent)?;
         let _lock = lock(parent)?;
-        let target = parent.join(SCRATCH);
+        let target = parent.join(SCRATCH_DIRECTORY);
         remove(&target)?;
         create(&target)?;
         let result = work(&target);
@@ -235,7 +235,7 @@ impl Backup {
         given: Option<&Head>,
         seen: Option<&Head>,
         progress: BackupProgress<'_>,
-    ) -> Result<(Contents, bool), BackupFault> {
+    ) -> Result<(BackupContents, bool), BackupFault> {
         let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
         verify_policy_records(&state)?;
         let kept = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
@@ -248,7 +248,7 @@ impl Backup {
             Some(compared) => compared.map(|()| seen.is_some_and(|seen| seen.batch <= state.head().batch))?,
         };
         let point = state.governed_settings().map(|_| state.restore_point(&self.hashing(progress))).transpose()?;
-        Ok((Contents { signatures, state: point.map(|point| point.state), ..contents(&state) }, has_seen))
+        Ok((BackupContents { signatures, state: point.map(|point| point.state), ..contents(&state) }, has_seen))
     }
 
     /// Returns a progress callback for hashing the state, which uses the size of the files as the estimated total.
@@ -376,10 +376,10 @@ fn lock(directory: &Path) -> Result<File, BackupFault> {
 }
 
 /// A summary of a state.
-pub(super) fn contents(state: &LedgerState) -> Contents {
+pub(super) fn contents(state: &LedgerState) -> BackupContents {
     let configuration = state.configuration();
     let governors = state.governed_settings().into_iter().flat_map(|settings| settings.governors.keys);
-    Contents {
+    BackupContents {
         keys: configuration.nodes.values().copied().chain(governors).collect(),
         head: state.head(),
         live_outputs: state.live_outputs(),

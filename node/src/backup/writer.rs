@@ -12,7 +12,7 @@ use storage::Manifest;
 
 use super::files::{create, io, remove, require_empty, sync, write_atomically};
 use super::manifest::{BackupManifest, BackupOrigin};
-use super::{BackupFault, FILES, MANIFEST};
+use super::{BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 
 /// A backup that is being written. Before [`BackupWriter::finish`], the directory has no manifest.
 #[derive(Debug)]
@@ -87,13 +87,13 @@ impl BackupWriter {
 
     fn begin(&mut self, begin: wire::BackupBegin) -> Result<ReceivedSize, BackupFault> {
         let transfer = BackupTransfer::of(begin).map_err(|problem| self.broken_off(problem))?;
-        create(&self.directory.join(FILES))?;
+        create(&self.directory.join(FILES_DIRECTORY))?;
         self.transfer = Some(transfer);
         Ok(self.received())
     }
 
     fn piece(&mut self, piece: &wire::BackupPiece) -> Result<ReceivedSize, BackupFault> {
-        let directory = self.directory.join(FILES);
+        let directory = self.directory.join(FILES_DIRECTORY);
         let Some(transfer) = &mut self.transfer else { return Err(self.broken_off(invalid_part(OUT_OF_ORDER))) };
         match transfer.take(&directory, piece)? {
             Ok(()) => Ok(self.received()),
@@ -128,7 +128,7 @@ impl BackupWriter {
         let directory = self.directory.clone();
         self.complete(taken_at).map_err(|fault| {
             // the manifest may not be durable, so it must not make the backup look complete
-            drop(remove(&directory.join(MANIFEST)));
+            drop(remove(&directory.join(MANIFEST_FILE)));
             not_written(&directory, fault)
         })
     }
@@ -150,10 +150,10 @@ impl BackupWriter {
         );
         let BackupTransfer { cluster, node, role, head, snapshot, .. } = transfer;
         let manifest = BackupManifest::new(cluster, BackupOrigin { node, role, taken_at }, head, snapshot)?;
-        sync(&self.directory.join(FILES))?;
+        sync(&self.directory.join(FILES_DIRECTORY))?;
         sync(&self.directory)?;
         let text = format!("{:#}\n", manifest.to_json());
-        write_atomically(&self.directory, MANIFEST, text.as_bytes())?;
+        write_atomically(&self.directory, MANIFEST_FILE, text.as_bytes())?;
         Ok(manifest)
     }
 }

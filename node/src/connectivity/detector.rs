@@ -25,7 +25,7 @@ const _: () = assert!(
 
 /// A voter's connectivity to the leader and the validators at one point in time.
 #[derive(Debug, Clone)]
-pub(super) struct PathSample {
+pub(super) struct ConnectivitySample {
     /// The leader and the route to it. `None` if this node does not hear from a leader.
     pub(super) leader: Option<(NodeId, Route)>,
     /// Whether a heartbeat has arrived within [`REPORT_LIFETIME`]. A leader of an older release gives no other sign of life.
@@ -35,7 +35,7 @@ pub(super) struct PathSample {
 
 /// What a fault means for clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Impact {
+pub(crate) enum FaultImpact {
     /// This node settles with the help of its peers.
     Bypassed,
     /// This node cannot settle, and no peer is known to be in a better state.
@@ -46,16 +46,16 @@ pub(crate) enum Impact {
 
 /// A sustained loss of connectivity to the leader or to the validators.
 #[derive(Debug, Clone)]
-pub(crate) struct PathFault {
-    pub(crate) impact: Impact,
+pub(crate) struct ConnectivityFault {
+    pub(crate) impact: FaultImpact,
     /// The cause and the remedy.
     pub(crate) message: String,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct PathFaults {
-    pub(crate) leader: Option<PathFault>,
-    pub(crate) certificates: Option<PathFault>,
+pub(crate) struct ConnectivityFaults {
+    pub(crate) leader: Option<ConnectivityFault>,
+    pub(crate) certificates: Option<ConnectivityFault>,
 }
 
 /// A run of consecutive samples that meet a condition, stored as the time of the first sample and the number of later
@@ -75,7 +75,7 @@ impl Streak {
 
 #[derive(Debug, Default)]
 pub(super) struct FaultDetector {
-    latest: Option<PathSample>,
+    latest: Option<ConnectivitySample>,
     leader_link_down: Streak,
     leader_unreachable: Streak,
     validators_missing: Streak,
@@ -85,7 +85,7 @@ pub(super) struct FaultDetector {
 }
 
 impl FaultDetector {
-    pub(super) fn record(&mut self, sample: Option<PathSample>, now: Instant) {
+    pub(super) fn record(&mut self, sample: Option<ConnectivitySample>, now: Instant) {
         let route = sample.as_ref().and_then(|sample| sample.leader.as_ref()).map(|(_, route)| route);
         self.leader_link_down.record(route.is_some_and(|route| *route != Route::Direct), now);
         self.leader_unreachable.record(matches!(route, Some(Route::Broken { .. })), now);
@@ -106,22 +106,24 @@ impl FaultDetector {
             && self.certificates_missing.0.is_none()
     }
 
-    pub(super) fn faults(&self, now: Instant) -> PathFaults {
-        PathFaults { leader: self.leader_fault(now), certificates: self.certificate_fault(now) }
+    pub(super) fn faults(&self, now: Instant) -> ConnectivityFaults {
+        ConnectivityFaults { leader: self.leader_fault(now), certificates: self.certificate_fault(now) }
     }
 
-    fn leader_fault(&self, now: Instant) -> Option<PathFault> {
+    fn leader_fault(&self, now: Instant) -> Option<ConnectivityFault> {
         self.leader_link_down.sustained_since()?;
         let sample = self.latest.as_ref()?;
         let (leader, route) = sample.leader.as_ref()?;
         let (impact, cause, effect) = match route {
             Route::Direct => return None,
-            Route::Relayed { relay, cause } => {
-                (Impact::Bypassed, cause, format!("It relays writes and linearizable reads through node {relay}"))
-            }
+            Route::Relayed { relay, cause } => (
+                FaultImpact::Bypassed,
+                cause,
+                format!("It relays writes and linearizable reads through node {relay}"),
+            ),
             Route::Broken { cause } => {
                 let since = self.leader_unreachable.sustained_since()?;
-                let impact = if sample.is_leader_running { Impact::Local } else { self.impact(since, now) };
+                let impact = if sample.is_leader_running { FaultImpact::Local } else { self.impact(since, now) };
                 (impact, cause, "No peer can relay its writes and linearizable reads".to_owned())
             }
         };
@@ -129,15 +131,15 @@ impl FaultDetector {
             "this node cannot connect to the leader, node {leader} ({cause}). {effect}. Check the firewall rules, name \
              resolution and TLS certificates for connections from this node to node {leader}"
         );
-        Some(PathFault { impact, message })
+        Some(ConnectivityFault { impact, message })
     }
 
-    fn certificate_fault(&self, now: Instant) -> Option<PathFault> {
+    fn certificate_fault(&self, now: Instant) -> Option<ConnectivityFault> {
         self.validators_missing.sustained_since()?;
         let (impact, cause) = match self.latest.as_ref()?.supply {
             CertificateSupply::Sufficient => return None,
             CertificateSupply::NeedsStandbys => (
-                Impact::Bypassed,
+                FaultImpact::Bypassed,
                 "this node has too few usable validators, so other nodes validate its transactions".to_owned(),
             ),
             CertificateSupply::Insufficient { found, required } => (
@@ -152,13 +154,13 @@ impl FaultDetector {
             "{cause}. Check that the validators are running with registered keys, that their --nodes includes this node, \
              and that this node can connect to them"
         );
-        Some(PathFault { impact, message })
+        Some(ConnectivityFault { impact, message })
     }
 
     /// Classifies a fault that has prevented settlement on this node since `since`.
-    fn impact(&self, since: Instant, now: Instant) -> Impact {
+    fn impact(&self, since: Instant, now: Instant) -> FaultImpact {
         let is_local = self.peer_settled.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + REPORT_LIFETIME);
-        if is_local { Impact::Local } else { Impact::Shared }
+        if is_local { FaultImpact::Local } else { FaultImpact::Shared }
     }
 }
 
@@ -168,15 +170,15 @@ mod tests {
 
     use super::*;
 
-    const SHORT: CertificateSupply = CertificateSupply::Insufficient { found: 1, required: 2 };
+    const INSUFFICIENT_SUPPLY: CertificateSupply = CertificateSupply::Insufficient { found: 1, required: 2 };
 
-    fn sample(route: Route, supply: CertificateSupply) -> PathSample {
-        PathSample { leader: Some((1, route)), is_leader_running: false, supply }
+    fn sample(route: Route, supply: CertificateSupply) -> ConnectivitySample {
+        ConnectivitySample { leader: Some((1, route)), is_leader_running: false, supply }
     }
 
     /// Returns the first letter of the impact after each of 16 identical samples. A peer can settle during the first
     /// `peer_samples` samples.
-    fn impacts(sample: &PathSample, peer_samples: u32) -> String {
+    fn impacts(sample: &ConnectivitySample, peer_samples: u32) -> String {
         let (mut detector, start) = (FaultDetector::default(), Instant::now());
         let step = |number| {
             let now = start + SAMPLE_INTERVAL * number;
@@ -184,11 +186,11 @@ mod tests {
                 detector.record_settling_peer(now);
             }
             detector.record(Some(sample.clone()), now);
-            let PathFaults { leader, certificates } = detector.faults(now);
+            let ConnectivityFaults { leader, certificates } = detector.faults(now);
             leader.or(certificates).map_or('.', |fault| match fault.impact {
-                Impact::Bypassed => 'B',
-                Impact::Shared => 'S',
-                Impact::Local => 'L',
+                FaultImpact::Bypassed => 'B',
+                FaultImpact::Shared => 'S',
+                FaultImpact::Local => 'L',
             })
         };
         (0..16).map(step).collect()
@@ -201,9 +203,9 @@ mod tests {
         for (route, supply, peer_samples, expected) in [
             (Route::Direct, CertificateSupply::Sufficient, 16, "................"),
             (Route::Direct, CertificateSupply::NeedsStandbys, 16, "........BBBBBBBB"),
-            (Route::Direct, SHORT, 16, "........LLLLLLLL"),
-            (Route::Direct, SHORT, 6, "........SSSSSSSS"),
-            (Route::Direct, SHORT, 9, "........LLLLLSSS"),
+            (Route::Direct, INSUFFICIENT_SUPPLY, 16, "........LLLLLLLL"),
+            (Route::Direct, INSUFFICIENT_SUPPLY, 6, "........SSSSSSSS"),
+            (Route::Direct, INSUFFICIENT_SUPPLY, 9, "........LLLLLSSS"),
             (relayed, CertificateSupply::Sufficient, 16, "........BBBBBBBB"),
             (broken.clone(), CertificateSupply::Sufficient, 16, "........LLLLLLLL"),
             (broken.clone(), CertificateSupply::Sufficient, 0, "........SSSSSSSS"),
@@ -211,7 +213,8 @@ mod tests {
             let sample = sample(route, supply);
             assert_eq!(impacts(&sample, peer_samples), expected, "{sample:?}, {peer_samples}");
         }
-        let with_heartbeats = PathSample { is_leader_running: true, ..sample(broken, CertificateSupply::Sufficient) };
+        let with_heartbeats =
+            ConnectivitySample { is_leader_running: true, ..sample(broken, CertificateSupply::Sufficient) };
         assert_eq!(impacts(&with_heartbeats, 0), "........LLLLLLLL");
     }
 }

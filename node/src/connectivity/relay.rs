@@ -16,7 +16,7 @@ use futures::{FutureExt, TryFutureExt};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Transport};
 use sequencer::NodeId;
 
-use super::{MARK, PathRequest, Paths};
+use super::{CONNECTIVITY_PREFIX, Connectivity, ConnectivityRequest};
 use crate::network::slowest_transfer;
 use crate::peers::Peers;
 
@@ -49,7 +49,7 @@ impl RelayRequest {
     }
 }
 
-impl Paths {
+impl Connectivity {
     async fn call_through(self, relay: NodeId, request: RelayRequest, timeout: Duration) -> Result<Bytes, CallError> {
         let peers = &self.0.peers;
         let removed = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
@@ -57,9 +57,11 @@ impl Paths {
         self.0.relayed_calls.fetch_add(1, Ordering::Relaxed);
         // this node cannot see the progress of the second hop
         let timeout = timeout + slowest_transfer(request.body.len());
-        let request = MARK.encode(&PathRequest::Relay(request));
+        let request = CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Relay(request));
         let response: RelayResponse = match peers.call_node(relay, &at, Method::Status, request, timeout).await {
-            Ok(response) => MARK.decode(&response).unwrap_or_else(|| Err("it does not relay calls".to_owned())),
+            Ok(response) => {
+                CONNECTIVITY_PREFIX.decode(&response).unwrap_or_else(|| Err("it does not relay calls".to_owned()))
+            }
             Err(fault) => Err(fault.to_string()),
         };
         response.map(Bytes::from).map_err(|why| {
@@ -69,7 +71,7 @@ impl Paths {
     }
 }
 
-impl Transport for Paths {
+impl Transport for Connectivity {
     fn call(
         &self,
         to: &Address,

@@ -28,7 +28,7 @@ use super::{Gateway, GatewayInner, GatewayOptions, PendingSubmission, Refusal, f
 
 /// Waiting transactions are split among idle validators, but a full bundle is split into at most this many parts,
 /// because signatures are cheaper to verify together.
-const SHARES_MAX: usize = 4;
+const BUNDLE_SPLITS_MAX: usize = 4;
 
 /// A bundle of this size, about two dozen transactions, is closed without waiting for more submissions, because its
 /// content outweighs its fixed cost. If larger bundles also waited, all clients would end up in one bundle and
@@ -89,7 +89,7 @@ pub(super) async fn run(
 
 /// Largest number of transactions in the next bundle, given how many wait and how many validators are idle.
 fn share(waiting: usize, idle: usize, max: usize) -> usize {
-    if idle > 1 { waiting.div_ceil(idle).max(max / SHARES_MAX).clamp(1, max) } else { max }
+    if idle > 1 { waiting.div_ceil(idle).max(max / BUNDLE_SPLITS_MAX).clamp(1, max) } else { max }
 }
 
 /// Counts the bundles of a lane that are in flight.
@@ -318,7 +318,7 @@ async fn order(
                 }
                 break;
             }
-            Some(AppliedEntry { result: EntryResult::PassedOver(fault), .. }) => {
+            Some(AppliedEntry { result: EntryResult::NotAdmitted(fault), .. }) => {
                 tracing::debug!(%fault, "the certificates of a bundle are outdated: certifying it again");
                 gateway.0.counters.certified_again.fetch_add(1, Ordering::Relaxed);
             }
@@ -349,13 +349,13 @@ async fn refused(
 }
 
 /// How long a duplicate of a transaction may still reach the log through any gateway, in milliseconds.
-const COPIES_ARRIVE_MS: u64 = 60_000;
+const DUPLICATE_ARRIVAL_MS_MAX: u64 = 60_000;
 
 /// Returns the decision for a transaction that was not sequenced because it is valid beyond `latest`. That limit
 /// advances with log time, so a later duplicate may still be sequenced.
 fn valid_for_too_long(member: &[u8], latest: LogTime) -> Option<Decision> {
     let received = ReceivedTransaction::decode(member).ok()?;
-    let is_final = received.transaction().body.valid_until > latest.plus_millis(COPIES_ARRIVE_MS);
+    let is_final = received.transaction().body.valid_until > latest.plus_millis(DUPLICATE_ARRIVAL_MS_MAX);
     Some(if is_final {
         Decision::Rejected(Rejection::ValidityTooLong { latest })
     } else {

@@ -27,7 +27,7 @@ use super::{Gateway, GatewayDependencies, GatewayInner};
 use crate::network::slowest_transfer;
 
 /// Version of the messages' encoding.
-const VERSION: u8 = 1;
+const ENCODING_VERSION: u8 = 1;
 /// How long the leader waits for the result of a request other than a bundle.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a membership change waits for earlier entries to be applied.
@@ -50,7 +50,7 @@ pub enum ForwardRequest {
 
 /// The leader's response.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum ForwardAnswer {
+pub enum ForwardResponse {
     /// The entry was committed. Holds `true` if it changed the state.
     Ordered(bool),
     /// The called node is not the leader. Holds the leader's address, if known.
@@ -71,7 +71,7 @@ const HEADER_BYTES: usize = 1024;
 
 fn encode<T: BorshSerialize>(message: &T, content_bytes: usize) -> Bytes {
     let mut bytes = Vec::with_capacity(content_bytes + HEADER_BYTES);
-    bytes.push(VERSION);
+    bytes.push(ENCODING_VERSION);
     append_canonical_bytes(&mut bytes, message);
     Bytes::from(bytes)
 }
@@ -91,7 +91,7 @@ impl ForwardRequest {
 
 fn decode<T: BorshDeserialize>(bytes: &[u8]) -> io::Result<T> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => T::try_from_slice(rest),
+        Some((&ENCODING_VERSION, rest)) => T::try_from_slice(rest),
         Some(_) | None => Err(io::Error::new(io::ErrorKind::InvalidData, "unsupported message version")),
     }
 }
@@ -118,7 +118,7 @@ async fn propose_once(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
     time_limit: Duration,
-) -> ForwardAnswer {
+) -> ForwardResponse {
     let GatewayDependencies { sequencer, deliveries, .. } = dependencies;
     let certificate =
         if let ForwardRequest::Bundle(certified) = &request { certified.certificates.first() } else { None };
@@ -129,43 +129,45 @@ async fn propose_once(
     let (statuses, deadline) = (sequencer.watch(), Instant::now() + time_limit / 2);
     let term = statuses.borrow().term;
     if let Some(index) = deliveries.pending(bundle, &statuses.borrow()) {
-        return ForwardAnswer::Pending(index);
+        return ForwardResponse::Pending(index);
     }
     let answer = propose(dependencies, request, deadline).await;
     let status = statuses.borrow();
-    if matches!(answer, ForwardAnswer::Unknown(_)) && status.term == term && Instant::now() >= deadline {
-        return ForwardAnswer::Pending(deliveries.record_pending(bundle, &status));
+    if matches!(answer, ForwardResponse::Unknown(_)) && status.term == term && Instant::now() >= deadline {
+        return ForwardResponse::Pending(deliveries.record_pending(bundle, &status));
     }
     answer
 }
 
-async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardAnswer {
+async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardResponse {
     let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
     let signed =
         if let ForwardRequest::Configure(change) = &request { DecodedChange::claimed(change).signed() } else { None };
     let locking = signed.as_ref().map(|_| timeout_at(deadline, settings_lock.lock()));
     let _members_stay = match OptionFuture::from(locking).await {
-        Some(Err(_elapsed)) => return ForwardAnswer::Overloaded(0),
+        Some(Err(_elapsed)) => return ForwardResponse::Overloaded(0),
         held => held,
     };
     if signed.is_some_and(|signed| misstates_members(&signed, &sequencer.status().members))
         && dependencies.state.governed_settings().is_none()
     {
-        return ForwardAnswer::Refused(
+        return ForwardResponse::Refused(
             "the membership has changed since the governors' appointment was prepared".to_owned(),
         );
     }
     if let (ForwardRequest::Bundle(_), Some(obstacle)) = (&request, dependencies.restore_guard.obstacle()) {
-        return ForwardAnswer::Refused(obstacle.to_string());
+        return ForwardResponse::Refused(obstacle.to_string());
     }
     if matches!(&request, ForwardRequest::Bundle(certified) if has_held_signer(&dependencies.state, certified)) {
-        return ForwardAnswer::Refused("the bundle ignores the restore hold: upgrade the node that sent it".to_owned());
+        return ForwardResponse::Refused(
+            "the bundle ignores the restore hold: upgrade the node that sent it".to_owned(),
+        );
     }
     let stamp = clocks.stamp(&heads.borrow());
     let log_time = match stamp {
         Ok(Some(log_time)) => log_time,
-        Ok(None) => return ForwardAnswer::NotLeader(None),
-        Err(leap) => return ForwardAnswer::Refused(leap.to_string()),
+        Ok(None) => return ForwardResponse::NotLeader(None),
+        Err(leap) => return ForwardResponse::Refused(leap.to_string()),
     };
     let stamped = |payload| Bytes::from(LogEntry { log_time, payload }.encode());
     let entry = match request {
@@ -179,15 +181,15 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
     commit.set("seriatim.node", || i64::try_from(sequencer.id()).unwrap_or(i64::MAX));
     match sequencer.propose(entry, deadline).await {
-        Ok(answer) => ForwardAnswer::Ordered(answer.response.first() == Some(&1)),
+        Ok(answer) => ForwardResponse::Ordered(answer.response.first() == Some(&1)),
         Err(ProposeFault::NotLeader { leader }) => {
-            ForwardAnswer::NotLeader(leader.map(|leader| leader.address.as_str().to_owned()))
+            ForwardResponse::NotLeader(leader.map(|leader| leader.address.as_str().to_owned()))
         }
         Err(ProposeFault::Overloaded { retry_after }) => {
-            ForwardAnswer::Overloaded(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
+            ForwardResponse::Overloaded(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
         }
-        Err(fault @ ProposeFault::TooLarge { .. }) => ForwardAnswer::Refused(fault.to_string()),
-        Err(ProposeFault::Unknown(why)) => ForwardAnswer::Unknown(why),
+        Err(fault @ ProposeFault::TooLarge { .. }) => ForwardResponse::Refused(fault.to_string()),
+        Err(ProposeFault::Unknown(why)) => ForwardResponse::Unknown(why),
     }
 }
 
@@ -232,7 +234,7 @@ async fn attempt(
     dependencies: &GatewayDependencies,
     request: &ForwardRequest,
     timeout: Duration,
-) -> Option<ForwardAnswer> {
+) -> Option<ForwardResponse> {
     let leader = dependencies.sequencer.watch().borrow().leader.clone()?;
     if leader.id == dependencies.sequencer.id() {
         return Some(propose_once(dependencies, request.clone(), timeout).await);
@@ -245,7 +247,7 @@ async fn call(
     leader: &Leader,
     request: &ForwardRequest,
     timeout: Duration,
-) -> Option<ForwardAnswer> {
+) -> Option<ForwardResponse> {
     let body = request.encode();
     // a large request can fill the queue of a slow link, and the retransmission of one packet then takes seconds
     let timeout = timeout + slowest_transfer(body.len()).min(timeout * 2);
@@ -268,7 +270,7 @@ pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, de
             delivery.get_or_insert_with(|| dependencies.deliveries.begin(bytes));
             let round = async {
                 let answer = attempt(dependencies, &request, options.forward_timeout).await;
-                if !matches!(answer, Some(ForwardAnswer::NotLeader(_) | ForwardAnswer::Unknown(_)) | None) {
+                if !matches!(answer, Some(ForwardResponse::NotLeader(_) | ForwardResponse::Unknown(_)) | None) {
                     delivery = None;
                 }
                 until_retry(gateway, answer).await;
@@ -287,7 +289,7 @@ pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, de
 }
 
 /// Waits until it is worth sending a bundle to the same leader again.
-async fn until_retry(gateway: &Gateway, answer: Option<ForwardAnswer>) {
+async fn until_retry(gateway: &Gateway, answer: Option<ForwardResponse>) {
     let (options, sequencer) = (&gateway.0.options, &gateway.0.dependencies.sequencer);
     // A replica that installs a snapshot can skip the bundle's entry and miss its result. Resending the bundle then
     // obtains the result.
@@ -296,19 +298,19 @@ async fn until_retry(gateway: &Gateway, answer: Option<ForwardAnswer>) {
         sleep(options.forward_timeout).await;
     };
     match answer {
-        Some(ForwardAnswer::Pending(index)) => passes(Some(index)).await,
-        Some(ForwardAnswer::Ordered(_)) => {
+        Some(ForwardResponse::Pending(index)) => passes(Some(index)).await,
+        Some(ForwardResponse::Ordered(_)) => {
             // Wait long enough for a heartbeat to report the commit.
             sleep(options.forward_timeout / 2).await;
             passes(sequencer.status().cluster_committed).await;
         }
-        Some(ForwardAnswer::Overloaded(millis)) => sleep(Duration::from_millis(millis)).await,
-        Some(ForwardAnswer::Refused(why)) => {
+        Some(ForwardResponse::Overloaded(millis)) => sleep(Duration::from_millis(millis)).await,
+        Some(ForwardResponse::Refused(why)) => {
             tracing::error!(%why, "the leader refused a bundle from this gateway");
             // Retry slowly, because only a leader with different limits would accept the bundle.
             sleep(options.forward_timeout).await;
         }
-        Some(ForwardAnswer::NotLeader(_) | ForwardAnswer::Unknown(_)) | None => sleep(options.retry_pause).await,
+        Some(ForwardResponse::NotLeader(_) | ForwardResponse::Unknown(_)) | None => sleep(options.retry_pause).await,
     }
 }
 
@@ -327,7 +329,7 @@ async fn leader_changes(sequencer: &Sequencer) {
 pub enum ConfigureFault {
     /// The change has no effect, because it alters nothing or is not allowed.
     #[error("the change has no effect: it changes nothing, or it would leave fewer validators than a bundle needs")]
-    Void,
+    NoEffect,
     /// No leader confirmed the change in time. It may have been applied, so check the configuration.
     #[error("no leader confirmed the change in time; check the configuration before you retry")]
     Unconfirmed,
@@ -365,7 +367,7 @@ pub(crate) async fn order_update(
 ) -> Result<(), ConfigureFault> {
     match order_until(dependencies, request, deadline).await {
         // Such an entry never changes the ledger itself, so a result of no effect counts as success.
-        Ok(()) | Err(ConfigureFault::Void) => Ok(()),
+        Ok(()) | Err(ConfigureFault::NoEffect) => Ok(()),
         Err(fault) => Err(fault),
     }
 }
@@ -383,8 +385,8 @@ async fn order_until(
             () = leader_changes(&dependencies.sequencer) => None,
         };
         match answer {
-            Some(ForwardAnswer::Ordered(true)) => return Ok(()),
-            Some(ForwardAnswer::Ordered(false)) => return Err(ConfigureFault::Void),
+            Some(ForwardResponse::Ordered(true)) => return Ok(()),
+            Some(ForwardResponse::Ordered(false)) => return Err(ConfigureFault::NoEffect),
             Some(_) | None => sleep(Duration::from_millis(50)).await,
         }
     }

@@ -16,31 +16,31 @@ const _: () = assert!(
     "no wait of a bundle is longer than PAUSE_MAX"
 );
 /// Divisor of the moving average: one bundle counts for an eighth.
-const WEIGHT: u64 = 8;
+const AVERAGE_DIVISOR: u64 = 8;
 /// The recorded minimum latency rises by one part in this number with each bundle, because the network or the disk may
 /// have changed.
-const MINIMUM_DECAY: u64 = 16_384;
+const MINIMUM_DECAY_DIVISOR: u64 = 16_384;
 
 /// Tracks the moving average and the minimum of the time from a bundle's certification until this node applies it. The
 /// ratio of the two indicates load, because disk and network latency add to both.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct BundleLinger {
     average_micros: AtomicU64,
     minimum_micros: AtomicU64,
 }
 
-impl Pace {
+impl BundleLinger {
     /// Records the ordering time of one bundle.
     pub(super) fn record(&self, latency: Duration) {
         let latency = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1);
         // Concurrent updates may lose a sample, which is harmless.
         let minimum = match self.minimum_micros.load(Ordering::Relaxed) {
             0 => latency,
-            before => latency.min(before.saturating_add(before.div_ceil(MINIMUM_DECAY))),
+            before => latency.min(before.saturating_add(before.div_ceil(MINIMUM_DECAY_DIVISOR))),
         };
         let average = match self.average_micros.load(Ordering::Relaxed) {
             0 => latency,
-            before => before.saturating_mul(WEIGHT - 1).saturating_add(latency).div_euclid(WEIGHT),
+            before => before.saturating_mul(AVERAGE_DIVISOR - 1).saturating_add(latency).div_euclid(AVERAGE_DIVISOR),
         };
         self.minimum_micros.store(minimum, Ordering::Relaxed);
         self.average_micros.store(average, Ordering::Relaxed);
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     fn pause_after(latencies: impl IntoIterator<Item = u64>) -> Duration {
-        let pace = Pace::default();
+        let pace = BundleLinger::default();
         latencies.into_iter().for_each(|millis| pace.record(Duration::from_millis(millis)));
         pace.pause()
     }

@@ -12,7 +12,7 @@ use crate::state_machine::Observer;
 
 /// The capacity of a bundle's result channel. A bundle is skipped at most once per set of certificates, and applied
 /// once.
-const MESSAGES_MAX: usize = 8;
+const RESULT_CHANNEL_CAPACITY: usize = 8;
 
 /// A sequenced bundle that this replica has processed.
 #[derive(Debug)]
@@ -27,17 +27,17 @@ pub(super) struct AppliedBundle {
 /// The registry of this gateway's in-flight bundles. Identical concurrent submissions produce identical bundles, which
 /// share one result.
 #[derive(Debug, Default)]
-pub struct Waiting {
+pub struct BundleWaiters {
     bundles: Mutex<HashMap<BundleDigest, Vec<mpsc::Sender<Arc<AppliedBundle>>>>>,
 }
 
-impl Waiting {
+impl BundleWaiters {
     /// Registers a bundle. The receiver gets its results.
     pub(super) fn register(
         self: &Arc<Self>,
         bundle: BundleDigest,
     ) -> (WaitingGuard, mpsc::Receiver<Arc<AppliedBundle>>) {
-        let (sender, receiver) = mpsc::channel(MESSAGES_MAX);
+        let (sender, receiver) = mpsc::channel(RESULT_CHANNEL_CAPACITY);
         self.bundles.lock().expect("no holder panics").entry(bundle).or_default().push(sender.clone());
         (WaitingGuard { waiting: Arc::clone(self), bundle, sender }, receiver)
     }
@@ -46,7 +46,7 @@ impl Waiting {
 /// Ends the registration of a bundle when dropped.
 #[derive(Debug)]
 pub(super) struct WaitingGuard {
-    waiting: Arc<Waiting>,
+    waiting: Arc<BundleWaiters>,
     bundle: BundleDigest,
     sender: mpsc::Sender<Arc<AppliedBundle>>,
 }
@@ -64,7 +64,7 @@ impl Drop for WaitingGuard {
     }
 }
 
-impl Observer for Waiting {
+impl Observer for BundleWaiters {
     fn applied(&self, _index: u64, entry: &AppliedEntry, began: Instant) {
         let Some(bundle) = entry.bundle else { return };
         let bundles = self.bundles.lock().expect("no holder panics");

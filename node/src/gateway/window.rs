@@ -11,14 +11,14 @@ use flaws::{Flaw, is_planted};
 
 use super::GatewayOptions;
 use super::linger::PAUSE_MIN;
-use crate::round_trips::NEARBY;
+use crate::round_trips::SAME_REGION_RTT_MAX;
 
 /// Admission is measured in pieces. A piece is one transaction or this many bytes, which cost about the same.
 pub(crate) const PIECE_BYTES: usize = 4 * 1_024;
 /// The capacity of the bulk lane within one region, in pieces. With few validators, this allows two bundles in flight
 /// (each up to 256 transactions or 1 MiB) and one being filled. Four times the capacity increased latency without
 /// raising throughput.
-pub(crate) const PIECES_MAX: u32 = 3 * 256;
+pub(crate) const BULK_PIECES_MAX: u32 = 3 * 256;
 /// The capacity of the light lane within one region, in pieces.
 pub(crate) const LIGHT_PIECES_MAX: u32 = 128;
 /// The maximum number of bundles spread over the network delay, which leaves permits for the bundles that are being
@@ -38,7 +38,7 @@ pub(crate) struct Window {
 
 impl Window {
     pub(super) fn for_delay(delay: Duration, options: &GatewayOptions) -> Self {
-        if delay <= NEARBY || is_planted(Flaw::WindowIgnoresDelay) {
+        if delay <= SAME_REGION_RTT_MAX || is_planted(Flaw::WindowIgnoresDelay) {
             return Self::default();
         }
         let spacing = PAUSE_MIN.max(delay / SPACED_BUNDLES_MAX);
@@ -73,7 +73,7 @@ impl Window {
 /// The pieces that the gateway's queue can hold beyond the base limits.
 fn queue_room(options: &GatewayOptions) -> usize {
     let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
-    queue.saturating_sub(usize::try_from(PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX))
+    queue.saturating_sub(usize::try_from(BULK_PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::api::Api;
 /// The shortest time between two log lines about refused calls.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-static REFUSED: LazyLock<RefusedCalls> = LazyLock::new(RefusedCalls::default);
+static REFUSED_CALLS: LazyLock<RefusedCalls> = LazyLock::new(RefusedCalls::default);
 
 #[derive(Debug, Default)]
 struct RefusedCalls {
@@ -25,9 +25,9 @@ struct RefusedCalls {
 
 /// An interceptor that admits only calls that name this node's ledger or no ledger.
 #[derive(Debug, Clone)]
-pub(super) struct OwnLedgerOnly(pub(super) Api);
+pub(super) struct LedgerIdentityInterceptor(pub(super) Api);
 
-impl Interceptor for OwnLedgerOnly {
+impl Interceptor for LedgerIdentityInterceptor {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let Some(wanted) = Addressee::named_in(request.metadata())? else { return Ok(request) };
         let info = self.0.info();
@@ -39,18 +39,18 @@ impl Interceptor for OwnLedgerOnly {
 
 /// How many calls this process has refused because they were for another ledger.
 pub(crate) fn misaddressed_calls() -> u64 {
-    REFUSED.count.get()
+    REFUSED_CALLS.count.get()
 }
 
 fn record(problem: &Problem) {
     if LedgerMismatch::of(problem).is_none() {
         return;
     }
-    REFUSED.count.add(1);
-    let mut logged_at = REFUSED.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+    REFUSED_CALLS.count.add(1);
+    let mut logged_at = REFUSED_CALLS.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
     if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
         *logged_at = Some(Instant::now());
-        let (why, refused) = (&problem.message, REFUSED.count.get());
+        let (why, refused) = (&problem.message, REFUSED_CALLS.count.get());
         tracing::warn!(why, refused, "refused a client request for another ledger: check the clients' endpoints");
     }
 }

@@ -18,16 +18,16 @@ use tonic::{Request, Response, Status};
 
 use crate::api::admin::{CHANGE_TIMEOUT, ChangeResult, MemberChange};
 use crate::api::governance::Submitter;
-use crate::api::{Api, ENVELOPE_KEY, MemberAdmin};
+use crate::api::{Api, ENVELOPE_KEY, MemberAdminClient};
 
 /// Marks a request that a node has forwarded, so that it is not forwarded again.
-const FORWARDED: &str = "seriatim-forwarded";
+const FORWARDED_METADATA_KEY: &str = "seriatim-forwarded";
 /// Timeout of a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
 const _: () = assert!(FORWARD_TIMEOUT.as_millis() > CHANGE_TIMEOUT.as_millis(), "the leader's own timeout comes first");
 
 type AdminReply = Result<Response<wire::AdminResponse>, Status>;
-type Forwarding = BoxFuture<'static, AdminReply>;
+type ForwardedCall = BoxFuture<'static, AdminReply>;
 
 /// The gRPC service behind `seriatim admin`.
 #[derive(Debug, Clone)]
@@ -45,14 +45,14 @@ impl AdminService {
         &self,
         request: Request<T>,
         change: MemberChange,
-        forward: impl FnOnce(MemberAdmin, Request<T>) -> Forwarding + Send,
+        forward: impl FnOnce(MemberAdminClient, Request<T>) -> ForwardedCall + Send,
     ) -> AdminReply {
         self.require_addressed(&request)?;
-        let forwarded = request.metadata().contains_key(FORWARDED);
+        let forwarded = request.metadata().contains_key(FORWARDED_METADATA_KEY);
         // a leader that is being removed has stepped down, and passes the request to its successor
         let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
         match self.api.change_members(&change).await? {
-            ChangeResult::Made(message) => reply(message),
+            ChangeResult::Applied(message) => reply(message),
             ChangeResult::Redirect(leader) if forwarded && !removes_this_node => {
                 let message = format!("leadership has moved to node {}", leader.id);
                 Err(Problem::new(ProblemKind::NoLeader, message).into())
@@ -60,7 +60,7 @@ impl AdminService {
             ChangeResult::Redirect(leader) => {
                 let client = self.api.admin_of(leader.id).await?;
                 let mut request = Request::new(request.into_inner());
-                request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
+                request.metadata_mut().insert(FORWARDED_METADATA_KEY, MetadataValue::from_static("1"));
                 let answer = timeout(FORWARD_TIMEOUT, forward(client, request)).await;
                 answer.unwrap_or_else(|elapsed| Err(Problem::new(ProblemKind::Timeout, elapsed.to_string()).into()))
             }
@@ -126,7 +126,7 @@ impl Admin for AdminService {
 
     async fn add_learner(&self, request: Request<wire::MemberRequest>) -> AdminReply {
         let (node, address) = member(request.get_ref().member.as_ref())?;
-        let forward = |mut client: MemberAdmin, request| -> Forwarding {
+        let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
             Box::pin(async move { client.add_learner(request).await })
         };
         self.on_leader(request, MemberChange::AddLearner { node, address }, forward).await
@@ -134,21 +134,23 @@ impl Admin for AdminService {
 
     async fn promote(&self, request: Request<wire::NodeRequest>) -> AdminReply {
         let change = MemberChange::Promote(request.get_ref().node);
-        let forward =
-            |mut client: MemberAdmin, request| -> Forwarding { Box::pin(async move { client.promote(request).await }) };
+        let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
+            Box::pin(async move { client.promote(request).await })
+        };
         self.on_leader(request, change, forward).await
     }
 
     async fn remove(&self, request: Request<wire::NodeRequest>) -> AdminReply {
         let change = MemberChange::Remove(request.get_ref().node);
-        let forward =
-            |mut client: MemberAdmin, request| -> Forwarding { Box::pin(async move { client.remove(request).await }) };
+        let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
+            Box::pin(async move { client.remove(request).await })
+        };
         self.on_leader(request, change, forward).await
     }
 
     async fn transfer_leader(&self, request: Request<wire::NodeRequest>) -> AdminReply {
         let change = MemberChange::TransferLeader(request.get_ref().node);
-        let forward = |mut client: MemberAdmin, request| -> Forwarding {
+        let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
             Box::pin(async move { client.transfer_leader(request).await })
         };
         self.on_leader(request, change, forward).await

@@ -18,10 +18,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::governance::Submitter;
 use crate::api::updates::{FilteredUpdate, UpdateContent, UpdateFilter};
-use crate::api::{Api, Reader, Subject};
+use crate::api::{Api, RateLimitKey, Reader};
 
 /// Messages buffered for a slow reader before its stream waits.
-const STREAM_MESSAGES: usize = 8;
+const BUFFERED_MESSAGES_MAX: usize = 8;
 
 /// The gRPC service that the SDK calls.
 #[derive(Debug, Clone)]
@@ -65,8 +65,8 @@ impl LedgerService {
         requests: Request<Streaming<T>>,
         request: impl Fn(T) -> wire::SubmitRequest + Send + 'static,
     ) -> ReceiverStream<Vec<SubmissionResult>> {
-        let client = Subject::of(requests.extensions());
-        let (sender, results) = mpsc::channel(STREAM_MESSAGES);
+        let client = RateLimitKey::of(requests.extensions());
+        let (sender, results) = mpsc::channel(BUFFERED_MESSAGES_MAX);
         let api = self.api.clone();
         // the headers apply to every request of the stream
         let arrival = Arrival::with_headers(requests.metadata().as_ref(), Call::Grpc(method));
@@ -100,7 +100,7 @@ impl Ledger for LedgerService {
     type WatchUpdatesStream = BoxStream<'static, Result<wire::Update, Status>>;
 
     async fn submit(&self, request: Request<wire::SubmitRequest>) -> Result<Response<wire::SubmitResponse>, Status> {
-        let client = Subject::of(request.extensions());
+        let client = RateLimitKey::of(request.extensions());
         let arrival = Arrival::with_headers(request.metadata().as_ref(), Call::Grpc("seriatim.v1.Ledger/Submit"));
         let results = Stage::Admission.poll(self.api.submit(client.as_ref(), request.into_inner(), &arrival)).await?;
         Ok(Response::new(self.api.submit_response(&results)))
@@ -300,7 +300,7 @@ impl Ledger for LedgerService {
     ) -> Result<Response<wire::AdminResponse>, Status> {
         let signed = convert::canonical("change", &request.get_ref().change).map_err(invalid_field)?;
         Ok(Response::new(wire::AdminResponse {
-            message: self.api.submit_change(&signed, Submitter::Anybody).await?,
+            message: self.api.submit_change(&signed, Submitter::AnyClient).await?,
         }))
     }
 

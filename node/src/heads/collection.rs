@@ -16,14 +16,14 @@ use seams::{BoxFuture, Method, Transport};
 use sequencer::{Members, NodeId};
 use tokio::time::{Instant, timeout_at};
 
-use super::{CATCH_UP_TIMEOUT, Heads};
-use crate::round_trips::NEARBY;
+use super::{CATCH_UP_TIMEOUT, HeadExchange};
+use crate::round_trips::SAME_REGION_RTT_MAX;
 
-const GRACE: Duration = Duration::from_millis(100);
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// Tracks the responses to one signature request that was sent to all other members.
 pub(super) struct SignatureCollection<'a> {
-    heads: &'a Heads,
+    heads: &'a HeadExchange,
     members: &'a Members,
     calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
     /// The members whose responses are still worth waiting for.
@@ -34,7 +34,7 @@ pub(super) struct SignatureCollection<'a> {
 }
 
 impl<'a> SignatureCollection<'a> {
-    pub(super) fn begin(heads: &'a Heads, members: &'a Members, request: &Bytes) -> Self {
+    pub(super) fn begin(heads: &'a HeadExchange, members: &'a Members, request: &Bytes) -> Self {
         let (own, timeout) = (heads.sequencer.id(), CATCH_UP_TIMEOUT + heads.sequencer.options().rtt_max() * 2);
         let (calls, mut awaited) = (FuturesUnordered::new(), BTreeSet::new());
         for (node, at) in members.all().filter(|(node, _)| *node != own) {
@@ -78,9 +78,10 @@ impl<'a> SignatureCollection<'a> {
         }
         let (round_trips, overdue) = (self.heads.round_trips.all(), self.overdue());
         let furthest = self.signers.iter().filter_map(|node| round_trips.get(node)).max();
-        let is_further = |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + NEARBY);
+        let is_further =
+            |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + SAME_REGION_RTT_MAX);
         self.awaited.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
-        self.grace_end = Some(Instant::now() + GRACE);
+        self.grace_end = Some(Instant::now() + GRACE_PERIOD);
     }
 
     fn overdue(&self) -> MutexGuard<'a, BTreeSet<NodeId>> {

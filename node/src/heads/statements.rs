@@ -18,11 +18,11 @@ use seams::CallError;
 use state::LedgerState;
 use tokio::time::{Instant, timeout};
 
-use super::{CATCH_UP_TIMEOUT, Heads, IDLE_INTERVAL, SignatureCollection};
+use super::{CATCH_UP_TIMEOUT, HeadExchange, IDLE_INTERVAL, SignatureCollection};
 
 /// The number of entries at which a statement cache is cleared. The limit is needed because any client can describe
 /// assets and set policies.
-const CACHED_MAX: usize = 4_096;
+const CACHED_STATEMENTS_MAX: usize = 4_096;
 
 /// A fact about the ledger that nodes co-sign.
 pub(super) trait Statement: Clone + BorshSerialize + BorshDeserialize {
@@ -96,26 +96,26 @@ fn first_description(state: &LedgerState, (sequence, description): (Sequence, As
 }
 
 #[derive(Debug, Clone)]
-struct Collected<S> {
+struct CosignedStatement<S> {
     statement: S,
     signatures: Vec<HeadSignature>,
     at: Instant,
 }
 
-type Cache<S> = Mutex<BTreeMap<<S as Statement>::Subject, Collected<S>>>;
+type StatementCache<S> = Mutex<BTreeMap<<S as Statement>::Subject, CosignedStatement<S>>>;
 
 /// The latest statement about each subject that a majority has signed.
 #[derive(Debug, Default)]
 pub(super) struct StatementCaches {
-    descriptions: Cache<FirstDescription>,
-    policies: Cache<PolicyStatement>,
+    descriptions: StatementCache<FirstDescription>,
+    policies: StatementCache<PolicyStatement>,
 }
 
 fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
     cache.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Heads {
+impl HeadExchange {
     /// Collects the members' signatures for the first description of an asset.
     pub(crate) async fn signed_description(&self, found: (Sequence, AssetDescription)) -> SignedDescription {
         let first = first_description(&self.state, found);
@@ -134,10 +134,10 @@ impl Heads {
     /// reused.
     async fn co_sign<S: Statement>(
         &self,
-        cache: &Cache<S>,
+        cache: &StatementCache<S>,
         statement: S,
         suffices: impl Fn(&S) -> bool,
-    ) -> Collected<S> {
+    ) -> CosignedStatement<S> {
         let (status, keys) = (self.sequencer.status(), self.state.configuration().nodes.clone());
         let cached = lock(cache).get(&statement.subject()).filter(|cached| suffices(&cached.statement)).cloned();
         if let Some(cached) = cached {
@@ -155,10 +155,10 @@ impl Heads {
             let signature = signature.filter(|it| keys.get(&node) == Some(&it.node) && statement.has_signature(it));
             signatures.extend(signature.inspect(|_| collection.count(node)));
         }
-        let collected = Collected { statement, signatures, at: Instant::now() };
+        let collected = CosignedStatement { statement, signatures, at: Instant::now() };
         if collected.signatures.len() > status.members.all().count() / 2 {
             let mut cache = lock(cache);
-            if cache.len() >= CACHED_MAX {
+            if cache.len() >= CACHED_STATEMENTS_MAX {
                 cache.clear();
             }
             cache.insert(collected.statement.subject(), collected.clone());

@@ -4,7 +4,7 @@ use utoipa::openapi::security::{ApiKey, ApiKeyValue, SecurityScheme};
 use utoipa::{Modify, OpenApi};
 
 use super::query::ConsistencyText;
-use super::reader::PASS_HEADER;
+use super::reader::READ_CREDENTIAL_HEADER;
 use super::{governance, policies, proofs, reads, submit, updates};
 
 #[derive(OpenApi)]
@@ -54,7 +54,8 @@ impl Modify for ReadCredentialScheme {
     fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
         let description = "Read credentials in hexadecimal, separated by commas. A private ledger requires a party's \
             credential to read that party's data. Create one with `seriatim wallet pass`.";
-        let scheme = SecurityScheme::ApiKey(ApiKey::Header(ApiKeyValue::with_description(PASS_HEADER, description)));
+        let scheme =
+            SecurityScheme::ApiKey(ApiKey::Header(ApiKeyValue::with_description(READ_CREDENTIAL_HEADER, description)));
         document.components.get_or_insert_default().add_security_scheme("read_credential", scheme);
     }
 }

@@ -69,5 +69,5 @@ pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonRes
     let bytes = hex::decode(change.split_whitespace().collect::<String>())
         .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;
     let signed = convert::canonical("change", &bytes).map_err(Problem::from)?;
-    respond(SubmittedChangeView { done: api.submit_change(&signed, Submitter::Anybody).await? })
+    respond(SubmittedChangeView { done: api.submit_change(&signed, Submitter::AnyClient).await? })
 }

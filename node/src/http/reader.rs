@@ -4,25 +4,25 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use ledger::read_credential::PassFault;
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use rest::HttpFailure;
 use service::access::peer_of;
 
 use crate::api::{Api, Reader};
 
 /// The header that carries read credentials in hexadecimal, separated by commas. The header may be repeated.
-pub(super) const PASS_HEADER: &str = "Seriatim-Pass";
+pub(super) const READ_CREDENTIAL_HEADER: &str = "Seriatim-Pass";
 
 impl FromRequestParts<Api> for Reader {
     type Rejection = HttpFailure;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, HttpFailure> {
-        let values = parts.headers.get_all(PASS_HEADER).into_iter();
+        let values = parts.headers.get_all(READ_CREDENTIAL_HEADER).into_iter();
         let texts = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
         let passes = texts.filter(|text| !text.is_empty()).map(|text| hex::decode(text).map(Bytes::from));
         let passes: Vec<Bytes> = passes
             .collect::<Result<_, _>>()
-            .map_err(|_no_digits| PassRefusal::Invalid.problem(PassFault::Malformed.to_string()))?;
+            .map_err(|_no_digits| CredentialRefusal::Invalid.problem(PassFault::Malformed.to_string()))?;
         Ok(api.reader(peer_of(&parts.extensions), &passes).await?)
     }
 }

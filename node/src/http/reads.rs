@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use json::members::{ClusterView, NodeStatusView};
 use json::outcomes::{ConsistencyView, LogSizeView, SignedHeadView, TransactionView};
-use json::outputs::{DescriptionView, EventView, HoldingsView, ProposalsView, TermsStatusView};
+use json::outputs::{AssetDescriptionView, EventView, HoldingsView, ProposalsView, TermsStatusView};
 use json::receipts::ReceiptView;
 use ledger::description::assets_of;
 use ledger::policy::{Authorization, SignedPolicyStatement};
@@ -25,7 +25,7 @@ use crate::api::{Api, Reader};
 /// The maximum number of asset descriptions in a receipt. Each description may need a call to every peer.
 const DESCRIPTIONS_MAX: usize = 64;
 /// The maximum number of policy statements that are collected concurrently for one receipt.
-const STATEMENTS_AT_ONCE: usize = 16;
+const CONCURRENT_STATEMENTS_MAX: usize = 16;
 
 /// Get this node's role, progress and disk usage
 #[utoipa::path(get, path = "/v1/status", tag = "cluster",
@@ -99,7 +99,7 @@ async fn policy_statements(
         .map(|(party, _)| *party)
         .collect();
     let asked = stream::iter(parties).map(|party| api.policy_statement(party, sequence));
-    let statements: Vec<_> = asked.buffered(STATEMENTS_AT_ONCE).try_collect().await?;
+    let statements: Vec<_> = asked.buffered(CONCURRENT_STATEMENTS_MAX).try_collect().await?;
     Ok(statements.into_iter().flatten().collect())
 }
 
@@ -200,7 +200,7 @@ pub(super) async fn reference(
 /// Get the issuer's description of an asset
 #[utoipa::path(get, path = "/v1/assets/{asset}", tag = "ledger",
     params(("asset" = String, Path, description = "SYMBOL@ISSUER"), FreshnessQuery),
-    responses((status = 200, description = "The description", body = DescriptionView)))]
+    responses((status = 200, description = "The description", body = AssetDescriptionView)))]
 pub(super) async fn asset(
     State(api): State<Api>,
     PathParameter(text): PathParameter,
@@ -210,7 +210,7 @@ pub(super) async fn asset(
         text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "must be SYMBOL@ISSUER"))?;
     let asset = AssetType { symbol: parsed("asset", symbol)?, issuer: parsed("asset", issuer)? };
     let found = api.asset_status(asset, consistency(query.consistency)?).await?;
-    respond(DescriptionView::of(&found).ok_or_else(|| Problem::not_found("description of", text))?)
+    respond(AssetDescriptionView::of(&found).ok_or_else(|| Problem::not_found("description of", text))?)
 }
 
 /// Get the latest head with its signatures

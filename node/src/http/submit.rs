@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use json::outcomes::{AnswerView, SubmitView};
+use json::outcomes::{OutcomeView, SubmitResponseView};
 use ledger::{RecordedOutcome, Rejection};
 use proto::convert::{Answer, Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
@@ -26,7 +26,7 @@ use tls::Peer;
 use utoipa::ToSchema;
 
 use super::{JsonResult, respond};
-use crate::api::{Api, Subject};
+use crate::api::{Api, RateLimitKey};
 use crate::message_limits::{self, REQUEST_BYTES_MAX};
 
 /// The maximum number of submissions in a request, each of which gets a result. Only empty submissions are small enough
@@ -35,7 +35,7 @@ const SUBMISSIONS_MAX: usize = 50_000;
 
 /// One submission, or several.
 #[derive(Debug, Deserialize, ToSchema)]
-#[schema(as = Submissions)]
+#[schema(as = SubmissionExecutor)]
 #[serde(deny_unknown_fields)]
 struct SubmitBody {
     /// One submission: the canonical bytes of its transactions, in hexadecimal or base64.
@@ -69,7 +69,7 @@ struct SubmissionBody {
 /// is an error (problem details).
 #[utoipa::path(post, path = "/v1/submissions", tag = "ledger", request_body = SubmitBody,
     params(("Idempotency-Key" = Option<String>, Header, nullable = false)),
-    responses((status = 200, description = "The outcomes", body = SubmitView)))]
+    responses((status = 200, description = "The outcomes", body = SubmitResponseView)))]
 pub(super) async fn submit(
     State(api): State<Api>,
     caller: Option<Extension<Caller>>,
@@ -80,7 +80,7 @@ pub(super) async fn submit(
     let secured = caller.as_ref().is_some_and(|caller| caller.peer.peer() != Peer::Plain);
     let scheme = if secured { "https" } else { "http" };
     let arrival = Arrival::with_headers(&headers, Call::Http { method: "POST", route: "/v1/submissions", scheme });
-    let client = caller.as_ref().map(Subject::calling);
+    let client = caller.as_ref().map(RateLimitKey::calling);
     let mut response = answer(&api, client.as_ref(), &headers, body, &arrival).await.into_response();
     if let Some(key) = headers.get(IDEMPOTENCY_KEY) {
         response.headers_mut().insert(IDEMPOTENCY_KEY, key.clone());
@@ -90,7 +90,7 @@ pub(super) async fn submit(
 
 async fn answer(
     api: &Api,
-    client: Option<&Subject>,
+    client: Option<&RateLimitKey>,
     headers: &HeaderMap,
     body: Body,
     arrival: &Arrival,
@@ -112,7 +112,7 @@ async fn answer(
 
 async fn outcomes(
     api: &Api,
-    client: Option<&Subject>,
+    client: Option<&RateLimitKey>,
     request: SubmitBody,
     arrival: &Arrival,
 ) -> Result<Response, HttpFailure> {
@@ -130,7 +130,10 @@ async fn outcomes(
             };
             let submissions = request.submissions.iter().enumerate().map(read).collect::<Result<_, _>>()?;
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
-            let view = respond(SubmitView { outcomes: Vec::new(), results: results.iter().map(Into::into).collect() })?;
+            let view = respond(SubmitResponseView {
+                outcomes: Vec::new(),
+                results: results.iter().map(Into::into).collect(),
+            })?;
             Ok((results.iter().any(is_transient).then_some(Extension(Transient)), view).into_response())
         }
         (true, true) | (false, false) => {
@@ -165,7 +168,7 @@ fn canonical(text: &str) -> Option<Bytes> {
 /// The response to a request with a single submission.
 fn single_response(result: SubmissionResult) -> JsonResult {
     let answers = result.answers?;
-    let outcomes: Vec<AnswerView> = answers.iter().map(Into::into).collect();
+    let outcomes: Vec<OutcomeView> = answers.iter().map(Into::into).collect();
     let unknown = answers.iter().find_map(|answer| match &answer.decision {
         Decision::Unknown(problem) => Some(problem.clone()),
         Decision::Sequenced { .. } | Decision::Rejected(_) => None,
@@ -178,7 +181,7 @@ fn single_response(result: SubmissionResult) -> JsonResult {
         Some(reason) => {
             Err(HttpFailure::from(ProblemDetails { outcomes: Some(json::value(outcomes)), ..reason.into() }))
         }
-        None => respond(SubmitView { outcomes, results: Vec::new() }),
+        None => respond(SubmitResponseView { outcomes, results: Vec::new() }),
     }
 }
 

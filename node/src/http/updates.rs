@@ -22,7 +22,7 @@ use crate::api::{Api, Reader};
 /// The header with which browsers resume a stream.
 const LAST_EVENT_ID: &str = "last-event-id";
 /// The response header that identifies the cluster incarnation to which the event ids belong.
-const INCARNATION: &str = "seriatim-incarnation";
+const INCARNATION_HEADER: &str = "seriatim-incarnation";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -75,7 +75,7 @@ pub(super) async fn updates(
     };
     let updates = ReceiverStream::new(api.watch(&reader, watch).await?);
     let events = Sse::new(updates.map(|update| Ok::<_, Infallible>(event(update)))).keep_alive(KeepAlive::default());
-    Ok((AppendHeaders(incarnation.map(|own| (INCARNATION, own))), events).into_response())
+    Ok((AppendHeaders(incarnation.map(|own| (INCARNATION_HEADER, own))), events).into_response())
 }
 
 fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {

@@ -22,12 +22,12 @@ type Rows = Vec<(Bytes, Bytes)>;
 
 /// Wraps a store or detached tables, and reports any corruption that an operation encounters.
 #[derive(Debug)]
-pub(super) struct Monitored<T> {
+pub(super) struct MonitoredStore<T> {
     pub(super) inner: T,
     pub(super) integrity: Integrity,
 }
 
-impl<T> Monitored<T> {
+impl<T> MonitoredStore<T> {
     fn observe<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
         if is_planted(Flaw::CorruptReadUnreported) {
             return outcome;
@@ -43,7 +43,7 @@ impl<T> Monitored<T> {
     }
 }
 
-impl KvStore for Monitored<Arc<dyn KvStore>> {
+impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
         self.observe(self.inner.get(table, key))
     }
@@ -87,7 +87,7 @@ impl KvStore for Monitored<Arc<dyn KvStore>> {
     }
 
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
-        Ok(Box::new(Monitored {
+        Ok(Box::new(MonitoredStore {
             inner: self.observe(self.inner.detach(content))?,
             integrity: self.integrity.clone(),
         }))
@@ -123,7 +123,7 @@ impl KvStore for Monitored<Arc<dyn KvStore>> {
 }
 
 /// Detached tables are monitored too, because they share their files with the store.
-impl DetachedTables for Monitored<Box<dyn DetachedTables>> {
+impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
         self.observe(self.inner.scan(table, prefix, from, limit))
     }

@@ -64,7 +64,7 @@ impl IntegrityRecord {
         let Some((_, content)) = verified else { return Ok(None) };
         let record = content.strip_prefix(&[VERSION]).and_then(|rest| Self::try_from_slice(rest).ok());
         record.map(Some).ok_or_else(|| StorageFault::UnknownFormat {
-            location: crate::data_dir::INTEGRITY.into(),
+            location: crate::data_dir::INTEGRITY_FILE.into(),
             found: "a newer version".to_owned(),
             supported: "integrity record 1",
         })

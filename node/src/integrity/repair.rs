@@ -23,7 +23,7 @@ use storage::{DataKind, KvStore, SnapshotSource, StorageFault};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::monitor::Monitored;
+use super::monitor::MonitoredStore;
 use super::record::REPAIRS_PER_DAY_MAX;
 use super::survey::{Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
@@ -32,19 +32,19 @@ use crate::peers::{AppliedCluster, Peers};
 use crate::replica::{ReplicaDependencies, ReplicaFault, ReplicaOptions};
 use crate::state_transfer::{FetchFault, FetchGoal, FetchProgress, Fetcher, LocatedState};
 
-pub(super) const NO_SOURCE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
+pub(super) const NO_SOURCE_MESSAGE: &str = "No peer with healthy and recent tables is reachable, and no file has been deleted. Start the other members, \
      or add them to --members. If none is left, keep the data directory and restore a backup \
      (docs/runbooks/backup-and-restore.md)";
 /// The delay between attempts to fetch new tables.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The interval at which the repair lease is renewed.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a repair tries the peers before it falls back on the local log and snapshots, which are on the suspect
 /// disk.
-const PEERS_FIRST_FOR: Duration = Duration::from_secs(3);
+const LOCAL_FALLBACK_DELAY: Duration = Duration::from_secs(3);
 /// A planned repair is abandoned after this time without a source, or without a quorum among the others.
-const PLANNED_WAIT_MAX: Duration = Duration::from_secs(5);
-const PIECE_BYTES: usize = 1 << 20;
+const PLANNED_REPAIR_WAIT_MAX: Duration = Duration::from_secs(5);
+const COPY_CHUNK_BYTES: usize = 1 << 20;
 
 /// Opens a replica's tables and ledger state, after running any pending repair.
 pub(crate) async fn open_state(
@@ -56,13 +56,16 @@ pub(crate) async fn open_state(
     let identity = options.identity;
     let opened = integrity.offload(&**compute, move |integrity| {
         let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report(DataKind::Tables, fault))?;
-        let kv: Arc<dyn KvStore> = Arc::new(Monitored { inner, integrity: integrity.clone() });
+        let kv: Arc<dyn KvStore> = Arc::new(MonitoredStore { inner, integrity: integrity.clone() });
         integrity.state().tables = Some(Arc::downgrade(&kv));
         let opened = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
         // the store's checksums cannot detect a missing row
         if let Err(StateFault::PoliciesCorrupt(detail)) = &opened {
-            let fault =
-                StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), "the table of signing policies", *detail);
+            let fault = StorageFault::corruption(
+                crate::data_dir::LEDGER_DIRECTORY.as_ref(),
+                "the table of signing policies",
+                *detail,
+            );
             integrity.report(DataKind::Tables, &fault);
         }
         opened.map(|state| (kv, state))
@@ -78,7 +81,7 @@ pub(crate) async fn open_state(
     let (end, begin) = (snapshot_end.max(position.map_or(0, |it| it.last.index + 1)), LogExtent::read(&**log)?.begin);
     if end < begin {
         let detail = format!("its tables cover {end} log entries, but {begin} were purged from the log");
-        let fault = StorageFault::corruption(crate::data_dir::LEDGER.as_ref(), "the ledger", detail);
+        let fault = StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), "the ledger", detail);
         integrity.report(DataKind::Tables, &fault);
         return Err(StateFault::Storage(fault).into());
     }
@@ -190,7 +193,7 @@ impl<'a> Repair<'a> {
     /// cluster needs this node's vote again.
     async fn renew_lease(&self, is_wanted: watch::Receiver<bool>, needs_quorum: bool) {
         let mut last_quorum = Instant::now();
-        while !needs_quorum || last_quorum.elapsed() < PLANNED_WAIT_MAX {
+        while !needs_quorum || last_quorum.elapsed() < PLANNED_REPAIR_WAIT_MAX {
             let request = if *is_wanted.borrow() { SurveyRequest::Acquire } else { SurveyRequest::Release };
             let survey = Survey::take(&self.peers, request(self.peers.id())).await;
             if survey.reports().any(|(_, report)| report.is_leader && report.is_led) {
@@ -199,7 +202,7 @@ impl<'a> Repair<'a> {
             if let Some(progress) = self.fetcher.take_activity() {
                 self.dependencies.integrity.set_activity(format!("The node needs a snapshot from a peer: {progress}"));
             }
-            sleep(RENEWAL_INTERVAL).await;
+            sleep(LEASE_RENEWAL_INTERVAL).await;
         }
     }
 
@@ -219,17 +222,17 @@ impl<'a> Repair<'a> {
                 waiting_since = Instant::now();
             }
             let waited = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
-            if waited >= PEERS_FIRST_FOR
+            if waited >= LOCAL_FALLBACK_DELAY
                 && !std::mem::replace(&mut has_tried_own, true)
                 && let Some(staged) = self.stage_own().await?
             {
                 return Ok(staged);
             }
-            if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_WAIT_MAX) {
+            if !has_peers || (self.mode == RepairMode::Planned && waited >= PLANNED_REPAIR_WAIT_MAX) {
                 return Err(ReplicaFault::Unrepaired(obstacle));
             }
             // peers need some time to confirm this node's restart
-            if waited >= PEERS_FIRST_FOR || obstacle != NO_SOURCE {
+            if waited >= LOCAL_FALLBACK_DELAY || obstacle != NO_SOURCE_MESSAGE {
                 integrity.set_activity(obstacle);
             }
             sleep(RETRY_PAUSE).await;
@@ -263,7 +266,7 @@ impl<'a> Repair<'a> {
             let (state, end) = (self.empty_state().await?, end_of(&*snapshot));
             let restored = offload(&**compute, move || {
                 let mut sink = state.begin_restore(snapshot.manifest().clone())?;
-                snapshot.copy_to(&mut *sink, PIECE_BYTES)?;
+                snapshot.copy_to(&mut *sink, COPY_CHUNK_BYTES)?;
                 Ok::<_, StateFault>(state.finish_restore(sink)?.as_ref() == Some(snapshot.manifest().label()))
             });
             match restored.await {
@@ -309,7 +312,7 @@ pub(super) async fn locate(
     let mut sources: Vec<_> = survey.sources(log_begin).collect();
     sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
     let attempt = if is_governed { 0 } else { progress.failed_attempts() };
-    let &(supplier, report) = sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_SOURCE)?;
+    let &(supplier, report) = sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_SOURCE_MESSAGE)?;
     let voters = survey.0.iter().map(|(node, (at, _))| (*node, at.clone())).collect();
     let goal = FetchGoal {
         supplier,

@@ -8,18 +8,18 @@ use seams::{Entropy, next_u64};
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::repair::{NO_SOURCE, locate};
+use super::repair::{NO_SOURCE_MESSAGE, locate};
 use super::survey::{PeerReport, Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
 use crate::leadership::{HandoverReason, hand_over};
 use crate::replica::Replica;
-use crate::state_transfer::{FetchProgress, VOUCHERS_MIN};
+use crate::state_transfer::{COSIGNERS_MIN, FetchProgress};
 
-const NO_SPARE_VOTER: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
+const NO_SPARE_VOTER_MESSAGE: &str = "The cluster has no quorum without this node. Restart the node to repair it, which pauses the cluster. If it \
      finds no healthy copy, restore a backup (docs/runbooks/backup-and-restore.md)";
 /// The minimum pause between scheduling rounds. The actual pause is random, up to twice this value, so that nodes that
 /// compete for the lease do not keep colliding.
-const PAUSE_MS: u64 = 300;
+const ROUND_PAUSE_MS: u64 = 300;
 /// The pause after an abandoned repair. It doubles each time, up to about 40 minutes.
 const BACKOFF: Duration = Duration::from_secs(5);
 const BACKOFF_DOUBLINGS_MAX: u32 = 9;
@@ -43,7 +43,7 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
         }
         // a peer keeps up if it has this entry after the pause
         let committed = replica.sequencer().status().committed.map(|id| id.index);
-        sleep(Duration::from_millis(PAUSE_MS + next_u64(&*entropy) % PAUSE_MS)).await;
+        sleep(Duration::from_millis(ROUND_PAUSE_MS + next_u64(&*entropy) % ROUND_PAUSE_MS)).await;
         let round = SchedulingRound { replica: &replica, committed };
         round.transfer_leadership(HandoverReason::Corruption).await;
         if !integrity.has_corrupt_tables() || Instant::now() < not_before {
@@ -84,7 +84,7 @@ impl SchedulingRound<'_> {
         integrity.require_repairable()?;
         let voters = &self.replica.sequencer().status().members.voters;
         if voters.len() < 3 && voters.contains_key(&own) {
-            return Err(NO_SPARE_VOTER.to_owned());
+            return Err(NO_SPARE_VOTER_MESSAGE.to_owned());
         }
         self.require_source(survey).await?;
         self.require_quorum(survey, |_| true)?;
@@ -109,10 +109,10 @@ impl SchedulingRound<'_> {
     async fn require_source(&self, survey: &Survey) -> Result<(), String> {
         // a log that was never purged can be replayed
         let Some(purged) = self.replica.sequencer().status().purged else { return Ok(()) };
-        let needed = if self.replica.state().governed_settings().is_some() { VOUCHERS_MIN } else { 1 };
+        let needed = if self.replica.state().governed_settings().is_some() { COSIGNERS_MIN } else { 1 };
         match survey.sources(purged + 1).count() {
             sources if sources >= needed || is_planted(Flaw::RepairWithoutSource) => Ok(()),
-            0 => Err(NO_SOURCE.to_owned()),
+            0 => Err(NO_SOURCE_MESSAGE.to_owned()),
             // succeeds with the right --accept-state, and otherwise names the hash to check
             _ => locate(self.replica.fetcher(), survey, purged + 1, &mut FetchProgress::default()).await.map(drop),
         }

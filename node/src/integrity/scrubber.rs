@@ -15,11 +15,11 @@ use super::Integrity;
 
 /// After a scrub pass, the scrubber pauses for this multiple of the pass's duration. A small ledger is therefore
 /// checked often, with the same small share of disk bandwidth as a large ledger.
-const REST_FACTOR: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 /// The shortest pause between scrub passes. It also delays the first pass, so that a starting node can catch up.
-const REST_MIN: Duration = Duration::from_secs(30);
+const PAUSE_MIN: Duration = Duration::from_secs(30);
 /// How often the scrub cursor is saved to disk.
-const CURSOR_INTERVAL: Duration = Duration::from_secs(60);
+const CURSOR_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The rate limit and schedule of the scrubber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Scrubber {
                 return Ok(());
             }
             self.integrity.state().record.cursor = Some(name);
-            if saved.elapsed() >= CURSOR_INTERVAL {
+            if saved.elapsed() >= CURSOR_SAVE_INTERVAL {
                 saved = Instant::now();
                 self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
             }
@@ -175,7 +175,7 @@ impl Scrubber {
 }
 
 fn rest_after(took: Duration, interval: Duration) -> Duration {
-    (took * REST_FACTOR).max(REST_MIN).min(interval.saturating_sub(took))
+    (took * PAUSE_FACTOR).max(PAUSE_MIN).min(interval.saturating_sub(took))
 }
 
 #[cfg(test)]

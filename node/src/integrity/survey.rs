@@ -18,13 +18,13 @@ use state::Incarnation;
 use tokio::time::Instant;
 
 use super::Integrity;
-use crate::message_prefix::Mark;
+use crate::message_prefix::MessagePrefix;
 use crate::peers::Peers;
 use crate::replica::Replica;
 
-pub(crate) const MARK: Mark = Mark(b"\xffrepair\xff\x01");
+pub(crate) const SURVEY_PREFIX: MessagePrefix = MessagePrefix(b"\xffrepair\xff\x01");
 /// How long a peer may take to respond.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The duration of the repair lease. It is long enough for a replica to stop and begin its repair, which renews the
 /// lease every second.
 const LEASE_DURATION: Duration = Duration::from_secs(8);
@@ -92,11 +92,11 @@ impl Survey {
     async fn ask(&mut self, peers: &Peers, request: SurveyRequest, members: &BTreeSet<(NodeId, Address)>) {
         let mut calls = Vec::new();
         for (node, at) in members {
-            calls.push(peers.call_node(*node, at, Method::Status, MARK.encode(&request), ANSWER_TIMEOUT));
+            calls.push(peers.call_node(*node, at, Method::Status, SURVEY_PREFIX.encode(&request), RESPONSE_TIMEOUT));
         }
         let answers = join_all(calls).await;
         for ((node, at), answer) in members.iter().zip(answers) {
-            let report = answer.ok().and_then(|answer| MARK.decode::<PeerReport>(&answer));
+            let report = answer.ok().and_then(|answer| SURVEY_PREFIX.decode::<PeerReport>(&answer));
             if let Some(report) = report.filter(|report| report.shares_history(*node, peers)) {
                 self.0.insert(*node, (at.clone(), report));
             }
@@ -136,7 +136,7 @@ pub(crate) async fn answer_survey(replica: &Replica, request: SurveyRequest) -> 
     }
     let addresses = status.members.all().filter_map(|(node, _)| Some((node, peers.address_of(node)?.to_string())));
     let is_running = sequencer.fatal().borrow().is_none() && !integrity.is_repairing();
-    MARK.encode(&PeerReport {
+    SURVEY_PREFIX.encode(&PeerReport {
         lease_holder: integrity.update_lease(request),
         is_led: is_running && sequencer.is_led(),
         is_leader: status.role == RaftRole::Leader,

@@ -16,20 +16,20 @@ use sequencer::NodeId;
 use crate::network::{slowest_transfer, useful_transfer};
 
 /// A successor must be this many times as fast as the leader. A commit may wait for two syncs where a trial waits for one.
-const SPEED_UP_MIN: u32 = 4;
+const SUCCESSOR_SPEED_UP_MIN: u32 = 4;
 /// The maximum payload of a replication trial, which equals the size of a full message of log entries.
 pub(super) const TRIAL_BYTES_MAX: u32 = 1 << 20;
 /// The multiplier for the stall timeout on congested links, where even a small message waits in deep queues.
-const CONGESTED_PATIENCE: u32 = 3;
+const CONGESTED_TIMEOUT_FACTOR: u32 = 3;
 /// The multiplier for the stall timeout if only a minority of voters is delayed and the trial shows no fault.
-const MINORITY_PATIENCE: u32 = 4;
+const MINORITY_TIMEOUT_FACTOR: u32 = 4;
 /// How many times the stall timeout doubles for each voter that has stepped down without a visible fault, because all
 /// nodes probably share that fault.
 const SHARED_FAULT_DOUBLINGS: u32 = 6;
 
 /// The age and size of work that has not completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct Wait {
+pub(super) struct PendingWork {
     /// The age of the oldest item.
     pub(super) time: Duration,
     /// The bytes that must be transferred before the oldest item completes.
@@ -40,7 +40,7 @@ pub(super) struct Wait {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FollowerObservation {
     /// The bundles that the voter could not deliver to the leader.
-    pub(super) undelivered: Wait,
+    pub(super) undelivered: PendingWork,
     /// For how long the voter has failed to connect to the leader.
     pub(super) disconnected: Duration,
     /// The last entry that the voter has stored.
@@ -92,7 +92,7 @@ pub(super) struct LeaderObservations {
     /// How long work may wait before the leader counts as stalled.
     pub(super) patience: Duration,
     /// The longest wait at the leader itself.
-    pub(super) own: Wait,
+    pub(super) own: PendingWork,
     /// Whether work waits for links that are moving data at a useful rate.
     pub(super) is_congested: bool,
     /// The time since the last commit.
@@ -105,20 +105,20 @@ pub(super) struct LeaderObservations {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaderAction {
-    Stay,
+    KeepLeading,
     RunTrial(TrialPlan),
-    GiveWay(NodeId),
+    HandOver(NodeId),
 }
 
 pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
     if observed.awaits_catch_up() {
-        return LeaderAction::Stay;
+        return LeaderAction::KeepLeading;
     }
     let (general, longest) = (observed.general_wait(), observed.longest_wait());
     let Some(trial) = &observed.trial else {
         // A transfer that is making progress gets time to complete. A trial would compete with it for bandwidth.
         let patience = if observed.is_congested {
-            (observed.patience * CONGESTED_PATIENCE).max(useful_transfer(longest.bytes))
+            (observed.patience * CONGESTED_TIMEOUT_FACTOR).max(useful_transfer(longest.bytes))
         } else {
             observed.patience
         };
@@ -127,7 +127,7 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
         return if is_stalled {
             LeaderAction::RunTrial(plan(longest, standstill, observed.patience))
         } else {
-            LeaderAction::Stay
+            LeaderAction::KeepLeading
         };
     };
     let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
@@ -145,7 +145,7 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
             Reverse(replicated),
         )
     }) else {
-        return LeaderAction::Stay;
+        return LeaderAction::KeepLeading;
     };
     let is_due = if passed(observed.leader) && !is_unchecked {
         // A follower with a visible fault of its own is no reason for the leader to step down.
@@ -154,16 +154,16 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
         let minority = waits.max().unwrap_or_default().min(observed.without_commit);
         let demoted = others().filter(|(_, result)| result.is_demoted);
         let patience = demoted.fold(observed.patience, |time, _| time.saturating_mul(1 << SHARED_FAULT_DOUBLINGS));
-        general.max(minority / MINORITY_PATIENCE) >= patience
+        general.max(minority / MINORITY_TIMEOUT_FACTOR) >= patience
     } else if result.is_demoted && !observed.own.time.is_zero() && !is_unchecked {
         // The leader may have failed only because of its backlog, as its predecessor did.
-        longest.time >= observed.patience * SPEED_UP_MIN
+        longest.time >= observed.patience * SUCCESSOR_SPEED_UP_MIN
     } else {
         // Half the timeout suffices, because a slow leader's delay fluctuates. A stall that affected all nodes has
         // ended by now.
         longest.time >= observed.patience / 2
     };
-    if is_due { LeaderAction::GiveWay(successor) } else { LeaderAction::Stay }
+    if is_due { LeaderAction::HandOver(successor) } else { LeaderAction::KeepLeading }
 }
 
 impl LeaderObservations {
@@ -181,28 +181,31 @@ impl LeaderObservations {
         waits.into_iter().take(self.voters / 2).fold(self.own.time, Duration::max)
     }
 
-    pub(super) fn longest_wait(&self) -> Wait {
-        let longest = self.followers.values().map(|it| it.undelivered).fold(self.own, Wait::max);
-        Wait { time: longest.time.max(self.general_wait()), ..longest }
+    pub(super) fn longest_wait(&self) -> PendingWork {
+        let longest = self.followers.values().map(|it| it.undelivered).fold(self.own, PendingWork::max);
+        PendingWork { time: longest.time.max(self.general_wait()), ..longest }
     }
 }
 
 /// Chooses the payload size and time limit of a trial. `standstill` is the time since the last commit, or zero while
 /// data is being transferred.
-fn plan(wait: Wait, standstill: Duration, patience: Duration) -> TrialPlan {
+fn plan(wait: PendingWork, standstill: Duration, patience: Duration) -> TrialPlan {
     let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
     let share = wait.time * bytes.max(1) / wait.bytes.max(1);
     // a leader that transfers nothing sets no rate to beat, so the limit grows sooner to the time that a slow link
     // needs
     let transfer = (share.min(standstill) / 2).min(slowest_transfer(bytes) * 5 / 4);
-    TrialPlan { bytes, time_limit: (share / SPEED_UP_MIN).max(transfer).min(patience * 2 + slowest_transfer(bytes)) }
+    TrialPlan {
+        bytes,
+        time_limit: (share / SUCCESSOR_SPEED_UP_MIN).max(transfer).min(patience * 2 + slowest_transfer(bytes)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use super::LeaderAction::{GiveWay, RunTrial, Stay};
+    use super::LeaderAction::{HandOver, KeepLeading, RunTrial};
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -217,7 +220,7 @@ mod tests {
             let time = SECOND * word.trim_end_matches('~').parse().unwrap();
             let (time, disconnected) =
                 if word.ends_with('~') { (Duration::ZERO, time) } else { (time, Duration::ZERO) };
-            FollowerObservation { undelivered: Wait { time, bytes: 0 }, disconnected, ..Default::default() }
+            FollowerObservation { undelivered: PendingWork { time, bytes: 0 }, disconnected, ..Default::default() }
         };
         let result = |word: &str| TrialResult {
             stored_by: word.chars().filter_map(|it| it.to_digit(10)).map(NodeId::from).collect(),
@@ -243,47 +246,47 @@ mod tests {
     fn a_leader_gives_way_only_to_a_voter_that_would_do_better() {
         let trial = RunTrial(TrialPlan { bytes: 0, time_limit: SECOND });
         for (situation, waits, results, expected) in [
-            ("idle", "0 0 0", "", Stay),
-            ("busy", "1 1 1", "", Stay),
-            ("the only voter", "9", "", Stay),
-            ("one follower cannot connect", "0 9~ 0", "", Stay),
+            ("idle", "0 0 0", "", KeepLeading),
+            ("busy", "1 1 1", "", KeepLeading),
+            ("the only voter", "9", "", KeepLeading),
+            ("one follower cannot connect", "0 9~ 0", "", KeepLeading),
             ("no follower can connect", "0 4~ 9~", "", trial),
             ("the running followers are too few", "0 0 4~ - -", "", trial),
             ("work waits at the leader", "4 0 0", "", trial),
             ("work waits at a follower", "0 4 0", "", trial),
-            ("nobody reaches the leader", "0 4~ 4~", "123 23 23", GiveWay(3)),
-            ("entries reach nobody", "4 0 0", "1 123 123", GiveWay(3)),
-            ("the leader's disk is slow", "4 0 0", "23 23 23", GiveWay(3)),
-            ("a voter reaches more peers", "4 0 - - 0", "12 1234 - - 1", GiveWay(2)),
-            ("the stall has ended", "0 0 0", "1 123 123", Stay),
-            ("all links are slow", "99 0 0", "1 2 3", Stay),
-            ("all disks are slow", "99 0 0", ". . .", Stay),
-            ("no other majority exists", "0 99 -", "12 2 -", Stay),
-            ("one follower is broken", "0 99 0", "123 2 123", Stay),
-            ("an invisible fault", "4 0 0", "123 123 123", GiveWay(3)),
-            ("it delays one follower", "0 4 0", "123 123 123", Stay),
-            ("it stops one follower", "0 8 0", "123 123 123", GiveWay(3)),
-            ("the last leader had it too", "99 0 0", "123 123 123!", Stay),
-            ("both have had it for minutes", "128 0 0", "123 123 123!", GiveWay(2)),
-            ("a demoted voter is the last choice", "4 0 0", "1 23 23!", GiveWay(2)),
-            ("only demoted voters remain", "4 0 0", "1 23! 23!", Stay),
-            ("and nobody reaches the leader", "0 2~ 2~", "123 23! 23!", GiveWay(3)),
-            ("they are better than no commits", "8 0 0", "1 23! 23!", GiveWay(3)),
+            ("nobody reaches the leader", "0 4~ 4~", "123 23 23", HandOver(3)),
+            ("entries reach nobody", "4 0 0", "1 123 123", HandOver(3)),
+            ("the leader's disk is slow", "4 0 0", "23 23 23", HandOver(3)),
+            ("a voter reaches more peers", "4 0 - - 0", "12 1234 - - 1", HandOver(2)),
+            ("the stall has ended", "0 0 0", "1 123 123", KeepLeading),
+            ("all links are slow", "99 0 0", "1 2 3", KeepLeading),
+            ("all disks are slow", "99 0 0", ". . .", KeepLeading),
+            ("no other majority exists", "0 99 -", "12 2 -", KeepLeading),
+            ("one follower is broken", "0 99 0", "123 2 123", KeepLeading),
+            ("an invisible fault", "4 0 0", "123 123 123", HandOver(3)),
+            ("it delays one follower", "0 4 0", "123 123 123", KeepLeading),
+            ("it stops one follower", "0 8 0", "123 123 123", HandOver(3)),
+            ("the last leader had it too", "99 0 0", "123 123 123!", KeepLeading),
+            ("both have had it for minutes", "128 0 0", "123 123 123!", HandOver(2)),
+            ("a demoted voter is the last choice", "4 0 0", "1 23 23!", HandOver(2)),
+            ("only demoted voters remain", "4 0 0", "1 23! 23!", KeepLeading),
+            ("and nobody reaches the leader", "0 2~ 2~", "123 23! 23!", HandOver(3)),
+            ("they are better than no commits", "8 0 0", "1 23! 23!", HandOver(3)),
         ] {
             assert_eq!(decide(&observed(waits, results)), expected, "{situation}");
         }
         let committing = LeaderObservations { without_commit: SECOND, ..observed("0 99 0", "123 123 123") };
-        assert_eq!(decide(&committing), Stay);
+        assert_eq!(decide(&committing), KeepLeading);
     }
 
     #[test]
     fn a_voter_that_needs_a_snapshot_is_awaited_but_never_chosen() {
         for (waits, results, is_catching_up, expected) in [
-            ("99 - 0", "13 - 13", true, Stay),
-            ("99 - 0", "13 - 13", false, Stay),
-            ("99 0 0", "123 123 123", true, GiveWay(2)),
-            ("99 0 0 - -", "12 123 123 - -", true, Stay),
-            ("99 0 0 - -", "12 123 123 - -", false, GiveWay(2)),
+            ("99 - 0", "13 - 13", true, KeepLeading),
+            ("99 - 0", "13 - 13", false, KeepLeading),
+            ("99 0 0", "123 123 123", true, HandOver(2)),
+            ("99 0 0 - -", "12 123 123 - -", true, KeepLeading),
+            ("99 0 0 - -", "12 123 123 - -", false, HandOver(2)),
         ] {
             let mut observed = observed(waits, results);
             observed
@@ -296,8 +299,8 @@ mod tests {
     #[test]
     fn moving_data_gets_the_time_to_arrive() {
         let stays = [9, 10].map(|seconds| {
-            let own = Wait { time: SECOND * seconds, bytes: 160_000 };
-            decide(&LeaderObservations { is_congested: true, own, ..observed("0 0 0", "") }) == Stay
+            let own = PendingWork { time: SECOND * seconds, bytes: 160_000 };
+            decide(&LeaderObservations { is_congested: true, own, ..observed("0 0 0", "") }) == KeepLeading
         });
         assert_eq!(stays, [true, false]);
     }
@@ -307,7 +310,7 @@ mod tests {
         for (seconds, bytes, expected) in
             [(4, 500, (500, 1_000)), (8, 4 << 20, (1 << 20, 500)), (600, 64_000, (64_000, 5_000))]
         {
-            let plan = plan(Wait { time: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
+            let plan = plan(PendingWork { time: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
             assert_eq!((plan.bytes, plan.time_limit.as_millis()), expected);
         }
     }
@@ -315,7 +318,10 @@ mod tests {
     #[test]
     fn a_standstill_extends_only_the_time_for_the_transfer() {
         for (bytes, expected) in [(0, 2_000), (128_000, 2_500), (640_000, 4_000)] {
-            assert_eq!(plan(Wait { time: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(), expected);
+            assert_eq!(
+                plan(PendingWork { time: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(),
+                expected
+            );
         }
     }
 }

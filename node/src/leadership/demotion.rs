@@ -15,12 +15,12 @@ use super::trial;
 use crate::replica::Replica;
 
 /// The time before the first attempt to recover. It is four times as long after each further demotion, up to the maximum.
-const FIRST_WAIT: Duration = Duration::from_secs(5);
-const FIRST_WAIT_MAX: Duration = Duration::from_secs(1_280);
+const RECOVERY_DELAY_INITIAL: Duration = Duration::from_secs(5);
+const RECOVERY_DELAY_MAX: Duration = Duration::from_secs(1_280);
 /// The interval between recovery attempts after the first.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The recovery delay is reset after this long without a demotion.
-const CALM_PERIOD: Duration = Duration::from_secs(600);
+const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 
 /// This node's demotion state. While the node is demoted, it holds the replication trial that the node must pass to
 /// recover.
@@ -49,17 +49,17 @@ impl Demotion {
 
     /// Ends each demotion once the node has recovered. Never returns.
     pub(super) async fn recover(&self, replica: &Replica) {
-        let (mut plans, mut wait, mut recovered) = (self.0.subscribe(), FIRST_WAIT, Instant::now());
+        let (mut plans, mut wait, mut recovered) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
-            if recovered.elapsed() > CALM_PERIOD {
-                wait = FIRST_WAIT;
+            if recovered.elapsed() > BACKOFF_RESET_PERIOD {
+                wait = RECOVERY_DELAY_INITIAL;
             }
             sleep(wait).await;
             while self.has_recovered(replica).await != Some(true) {
                 sleep(RETRY_INTERVAL).await;
             }
             self.set(replica, None);
-            (wait, recovered) = (FIRST_WAIT_MAX.min(wait * 4), Instant::now());
+            (wait, recovered) = (RECOVERY_DELAY_MAX.min(wait * 4), Instant::now());
         }
     }
 

@@ -12,7 +12,7 @@ use super::transfer_timeout;
 use crate::replica::Replica;
 
 /// A back-off doubles with each consecutive failure, this many times at most.
-const DOUBLINGS_MAX: u32 = 5;
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 
 /// For each voter, the number of consecutive failures and the time of the last one.
 #[derive(Debug, Default)]
@@ -21,7 +21,8 @@ pub(crate) struct TransferHistory(Mutex<BTreeMap<NodeId, (u32, Instant)>>);
 impl TransferHistory {
     /// Whether a node has failed too recently. `initial` is the back-off after its first failure.
     pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {
-        let is_recent = |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << DOUBLINGS_MAX.min(count - 1));
+        let is_recent =
+            |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << BACKOFF_DOUBLINGS_MAX.min(count - 1));
         self.failures().get(&node).is_some_and(is_recent) && !is_planted(Flaw::TransferWithoutBackoff)
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::decision::{
-    FollowerObservation, LeaderAction, LeaderObservations, TRIAL_BYTES_MAX, TrialPlan, Wait, decide,
+    FollowerObservation, LeaderAction, LeaderObservations, PendingWork, TRIAL_BYTES_MAX, TrialPlan, decide,
 };
 use super::patience;
 use super::trial::{self, WaitReport};
@@ -61,7 +61,7 @@ async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<Le
         sleep(SAMPLE_INTERVAL * 2).await;
         let observed = LeaderObservations { trial, ..samples.borrow().clone() };
         tracing::debug!(?plan, ?observed, "the voters have run a trial");
-        if let LeaderAction::GiveWay(successor) = decide(&observed) {
+        if let LeaderAction::HandOver(successor) = decide(&observed) {
             give_way(replica, term, successor, plan, observed.longest_wait()).await;
             break;
         }
@@ -71,7 +71,7 @@ async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<Le
     std::future::pending().await
 }
 
-async fn give_way(replica: &Replica, term: u64, successor: NodeId, plan: TrialPlan, wait: Wait) {
+async fn give_way(replica: &Replica, term: u64, successor: NodeId, plan: TrialPlan, wait: PendingWork) {
     tracing::warn!(
         successor,
         "giving up leadership, because work has waited for {:.1?} and another voter can commit it",
@@ -105,7 +105,7 @@ async fn poll_followers(replica: &Replica, reports: &WaitReports) {
 
 /// Publishes the leader's observations at every sample interval. Never returns.
 async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::Sender<LeaderObservations>) {
-    let (mut log, mut catch_ups) = (LogProgress::default(), BTreeMap::<NodeId, CatchUp>::new());
+    let (mut log, mut catch_ups) = (LogProgress::default(), BTreeMap::<NodeId, CatchUpProgress>::new());
     loop {
         sleep(SAMPLE_INTERVAL).await;
         let status = replica.sequencer().status();
@@ -113,7 +113,7 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
         // this leader is not responsible for the time before its term
         let in_term = |ms: u32| Duration::from_millis(ms.into()).min(log.now);
         let undelivered =
-            |report: &WaitReport| Wait { time: in_term(report.undelivered_ms), bytes: report.undelivered_bytes };
+            |report: &WaitReport| PendingWork { time: in_term(report.undelivered_ms), bytes: report.undelivered_bytes };
         let follower = |(node, report): (&NodeId, &WaitReport)| {
             let (disconnected, replicated) =
                 (in_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
@@ -153,12 +153,12 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
 
 /// The progress of a follower towards the committed entries.
 #[derive(Debug, Default)]
-struct CatchUp {
+struct CatchUpProgress {
     replicated: Option<u64>,
     advanced_at: Option<Duration>,
 }
 
-impl CatchUp {
+impl CatchUpProgress {
     /// Returns when the follower last made progress, unless it has caught up.
     fn sample(&mut self, log: &LogProgress, replicated: Option<u64>, snapshot: SnapshotProgress) -> Option<Duration> {
         let has_advanced = std::mem::replace(&mut self.replicated, replicated) < replicated;
@@ -191,7 +191,7 @@ struct LogSample {
 
 impl LogProgress {
     /// Records a sample of the log, and returns the work that has waited longest for a commit or a sync.
-    fn sample(&mut self, status: &Status, backlog: Backlog) -> Wait {
+    fn sample(&mut self, status: &Status, backlog: Backlog) -> PendingWork {
         self.now += SAMPLE_INTERVAL;
         let (committed, bytes) =
             (status.committed.map(|id| id.index), u32::try_from(backlog.bytes).unwrap_or(u32::MAX));
@@ -207,15 +207,16 @@ impl LogProgress {
         let wait = |done: Option<u64>| {
             let oldest = self.samples.iter().find(|sample| sample.last_log > done);
             // later entries may share a message with the oldest one
-            let wait = |it: &LogSample| Wait {
+            let wait = |it: &LogSample| PendingWork {
                 time: self.now.saturating_sub(it.at),
                 bytes: it.uncommitted_bytes.max(bytes.min(TRIAL_BYTES_MAX)),
             };
             oldest.map(wait).unwrap_or_default()
         };
         // The followers can commit without this node's disk for a while, so only half of the local sync delay counts.
-        let unsynced = Wait { time: wait(status.synced).time / 2, bytes: 0 };
+        let unsynced = PendingWork { time: wait(status.synced).time / 2, bytes: 0 };
         let uncommitted = wait(committed);
-        unsynced.max(Wait { time: uncommitted.time.max(self.now.saturating_sub(self.confirmed_at)), ..uncommitted })
+        unsynced
+            .max(PendingWork { time: uncommitted.time.max(self.now.saturating_sub(self.confirmed_at)), ..uncommitted })
     }
 }

@@ -16,10 +16,10 @@ use crate::replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive checks before the first handover to a preferred voter.
-const PREFERRED_CHECKS: u32 = 5;
-const DOUBLINGS_MAX: u32 = 6;
+const CONSECUTIVE_CHECKS_MIN: u32 = 5;
+const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The required number of checks is reset after this long without a handover.
-const CALM_PERIOD: Duration = Duration::from_secs(600);
+const BACKOFF_RESET_PERIOD: Duration = Duration::from_secs(600);
 /// After this many consecutive slow checks, a voter is probed only once per this many checks, because each probe writes
 /// to its disk.
 const SLOW_VOTER_CHECKS: u32 = 20;
@@ -51,7 +51,7 @@ pub(super) async fn run(replica: &Replica) {
     loop {
         let before = replica.sequencer().status();
         sleep(CHECK_INTERVAL).await;
-        if handed_over.elapsed() > CALM_PERIOD {
+        if handed_over.elapsed() > BACKOFF_RESET_PERIOD {
             doublings = 0;
         }
         let Some(reason) = streaks.check(replica, &before, doublings).await else { continue };
@@ -60,7 +60,8 @@ pub(super) async fn run(replica: &Replica) {
             Err(fault) => tracing::warn!(%fault, "leadership was not transferred; retrying later"),
             Ok(()) => {}
         }
-        (streaks, doublings, handed_over) = (Streaks::default(), DOUBLINGS_MAX.min(doublings + 1), Instant::now());
+        (streaks, doublings, handed_over) =
+            (Streaks::default(), BACKOFF_DOUBLINGS_MAX.min(doublings + 1), Instant::now());
     }
 }
 
@@ -74,7 +75,7 @@ impl Streaks {
             return None;
         }
         let committed = before.committed.map(|id| id.index);
-        let required = if is_planted(Flaw::PreferenceWithoutDelay) { 1 } else { PREFERRED_CHECKS << doublings };
+        let required = if is_planted(Flaw::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
         for &node in replica.preferred_leaders().iter().take_while(|node| **node != now.id) {
             if self.voters.entry(node).or_default().check(replica, node, committed).await >= required {
                 if passes_trial(replica, node).await {
@@ -106,7 +107,7 @@ impl VoterStreaks {
         let is_due = self.slow < SLOW_VOTER_CHECKS || self.slow.is_multiple_of(SLOW_VOTER_CHECKS);
         let fitness =
             if is_due { assess(replica, node, HandoverReason::Preference(node)).await } else { Fitness::Slow };
-        if extend(&mut self.slow, fitness == Fitness::Slow) == PREFERRED_CHECKS {
+        if extend(&mut self.slow, fitness == Fitness::Slow) == CONSECUTIVE_CHECKS_MIN {
             tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
         }
         if extend(&mut self.declining, fitness == Fitness::Declining) == 1 {

@@ -14,12 +14,12 @@ use sequencer::{NodeId, RaftRole};
 use tokio::time::{Instant, timeout_at};
 
 use super::HandoverReason;
-use crate::message_prefix::Mark;
+use crate::message_prefix::MessagePrefix;
 use crate::replica::Replica;
 
 /// The prefix of a leadership offer. The request holds the leader's list of preferred leaders, which must be empty or
 /// equal to the voter's. The response holds the voter's applied index, or `None` if the voter declines.
-pub(crate) const OFFER: Mark = Mark(b"\xfflead?\xff\x01");
+pub(crate) const OFFER_PREFIX: MessagePrefix = MessagePrefix(b"\xfflead?\xff\x01");
 /// The back-off after a voter's first failed transfer. Handovers to a preferred leader use the longer `BACKOFF`.
 const BACKOFF_URGENT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_secs(60);
@@ -94,8 +94,8 @@ async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_lim
     let status = sequencer.status();
     let Some(at) = status.members.voters.get(&node) else { return Some(Fitness::Unavailable) };
     let ask = |list: &[NodeId]| {
-        let call = replica.peers().call_node(node, at, Method::Status, OFFER.encode(&list), time_limit);
-        async { call.await.map(|response| OFFER.decode::<Option<u64>>(&response)) }
+        let call = replica.peers().call_node(node, at, Method::Status, OFFER_PREFIX.encode(&list), time_limit);
+        async { call.await.map(|response| OFFER_PREFIX.decode::<Option<u64>>(&response)) }
     };
     let mut response = ask(replica.preferred_leaders()).await;
     // Equal lists are needed only to stop nodes from transferring leadership back and forth. Release 0.3.0 always
@@ -130,5 +130,5 @@ pub(crate) async fn answer_offer(replica: &Replica, list: Option<Vec<NodeId>>) -
         replica.sequencer().remember_applied().await;
     }
     let status = replica.sequencer().status();
-    OFFER.encode(&status.applied.map(|id| id.index).filter(|_| accepts && status.role != RaftRole::Stopped))
+    OFFER_PREFIX.encode(&status.applied.map(|id| id.index).filter(|_| accepts && status.role != RaftRole::Stopped))
 }

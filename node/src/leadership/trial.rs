@@ -14,13 +14,13 @@ use sequencer::NodeId;
 use tokio::time::timeout;
 
 use super::decision::{TRIAL_BYTES_MAX, TrialPlan, TrialResult, TrialResults};
-use crate::message_prefix::Mark;
+use crate::message_prefix::MessagePrefix;
 use crate::replica::Replica;
 
 /// The prefix of a [`ProgressRequest`] and of its response.
-pub(crate) const PROGRESS: Mark = Mark(b"\xffprogress\x01");
+pub(crate) const PROGRESS_PREFIX: MessagePrefix = MessagePrefix(b"\xffprogress\x01");
 /// The prefix of the payload of a replication trial.
-pub(crate) const TRIAL_DATA: Mark = Mark(b"\xfftrial\xff\x01");
+pub(crate) const TRIAL_DATA_PREFIX: MessagePrefix = MessagePrefix(b"\xfftrial\xff\x01");
 /// Added to a trial's data, for the headers and certificates that accompany a bundle.
 const OVERHEAD_BYTES: usize = 512;
 
@@ -54,18 +54,18 @@ impl WaitReport {
     }
 
     pub(super) async fn fetch(replica: &Replica, node: NodeId, time_limit: Duration) -> Option<Self> {
-        let request = PROGRESS.encode(&ProgressRequest::Waits { leader: replica.id() });
-        Some(PROGRESS.decode(&call(replica, node, request, time_limit).await?).unwrap_or_default())
+        let request = PROGRESS_PREFIX.encode(&ProgressRequest::Waits { leader: replica.id() });
+        Some(PROGRESS_PREFIX.decode(&call(replica, node, request, time_limit).await?).unwrap_or_default())
     }
 }
 
 /// Responds to a progress request. The response to an unknown request is empty.
 pub(crate) async fn answer_progress(replica: &Replica, request: Option<ProgressRequest>) -> Bytes {
     match request {
-        Some(ProgressRequest::Waits { leader }) => PROGRESS.encode(&WaitReport::of(replica, leader)),
+        Some(ProgressRequest::Waits { leader }) => PROGRESS_PREFIX.encode(&WaitReport::of(replica, leader)),
         Some(ProgressRequest::Trial { bytes, time_limit_ms }) => {
             let plan = TrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
-            PROGRESS.encode(&take_part(replica, plan).await)
+            PROGRESS_PREFIX.encode(&take_part(replica, plan).await)
         }
         None => Bytes::new(),
     }
@@ -74,7 +74,7 @@ pub(crate) async fn answer_progress(replica: &Replica, request: Option<ProgressR
 /// Runs a trial on all voters at once.
 pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
     let (sequencer, time_limit_ms) = (replica.sequencer(), millis(plan.time_limit));
-    let request = PROGRESS.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
+    let request = PROGRESS_PREFIX.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
     // the links of this node may be the slow ones
     let time_limit = plan.time_limit * 3 + sequencer.options().vote_time();
     let ask = async |node: NodeId| {
@@ -82,7 +82,7 @@ pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
             return Some((node, take_part(replica, plan).await));
         }
         let response = call(replica, node, request.clone(), time_limit).await?;
-        Some((node, PROGRESS.decode(&response)?))
+        Some((node, PROGRESS_PREFIX.decode(&response)?))
     };
     let members = sequencer.status().members;
     let responding = members.voters.keys().copied().filter(|node| !sequencer.is_silent(*node));
@@ -90,7 +90,7 @@ pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
 }
 
 async fn take_part(replica: &Replica, plan: TrialPlan) -> TrialResult {
-    let mut data = TRIAL_DATA.0.to_vec();
+    let mut data = TRIAL_DATA_PREFIX.0.to_vec();
     data.resize(usize::try_from(plan.bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + OVERHEAD_BYTES, 0);
     let data = Bytes::from(data);
     let store = async |node: NodeId| {

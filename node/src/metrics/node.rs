@@ -13,7 +13,7 @@ use state::{OverlayMetrics, ProofProgress, ProverProgress};
 use storage::{LogMetrics, Table};
 use validator::{PoolMetrics, ValidatorState, ValidatorStatus};
 
-use crate::api::proof_health::Awaited;
+use crate::api::proof_health::BatchConsumer;
 use crate::api::status::{Health, role_name};
 use crate::api::{Api, RateMetrics};
 use crate::gateway::GatewayMetrics;
@@ -104,11 +104,11 @@ impl RunningMetrics {
             filter_size: state.filter_size(),
             disk: replica.disk_usage().await.ok(),
             proofs: state.proof_status(),
-            unattested_age: api.oldest_waiting(Awaited::Proofs).map(|(_, age)| age).unwrap_or_default(),
+            unattested_age: api.oldest_waiting(BatchConsumer::Proofs).map(|(_, age)| age).unwrap_or_default(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
             held_back_batches: state.held_back_batches().max(state.batches_held_for_archive()),
             gap_batches: state.coverage().gaps.count(),
-            unarchived_age: api.oldest_waiting(Awaited::Archive).map(|(_, age)| age).unwrap_or_default(),
+            unarchived_age: api.oldest_waiting(BatchConsumer::Archive).map(|(_, age)| age).unwrap_or_default(),
         }
     }
 }

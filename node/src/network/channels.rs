@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use proto::ProblemKind;
 use seams::{Address, CallError, Method};
-use tls::{Connector, Dialler, Expectation, Identity, Role, with_lookup_problem};
+use tls::{Connector, Dialler, ExpectedServerRole, Identity, Role, with_lookup_problem};
 use tonic::transport::{Channel, Endpoint};
 
 use super::{CONNECTION_WINDOW_BYTES, LinkActivity, STREAM_WINDOW_BYTES, TransferProgress};
@@ -60,23 +60,23 @@ impl TrafficClass {
     }
 }
 
-type Connected = (Channel, Dialler, TransferProgress);
+type OpenConnection = (Channel, Dialler, TransferProgress);
 /// An address, the node whose certificate is expected there, and the class.
 type Target = (Address, Option<u64>, TrafficClass);
-type Attempt = Shared<BoxFuture<'static, Result<Connected, String>>>;
+type ConnectAttempt = Shared<BoxFuture<'static, Result<OpenConnection, String>>>;
 
 /// Connections by address. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Channels {
     identity: Option<Identity>,
-    attempts: Arc<Mutex<Attempts>>,
+    attempts: Arc<Mutex<ConnectAttempts>>,
     pub(crate) activity: LinkActivity,
 }
 
 #[derive(Debug, Default)]
-struct Attempts {
+struct ConnectAttempts {
     started: u64,
-    by_target: BTreeMap<Target, (u64, Attempt)>,
+    by_target: BTreeMap<Target, (u64, ConnectAttempt)>,
 }
 
 /// A connection, with a serial number that distinguishes it from other connections to the same target.
@@ -146,10 +146,10 @@ impl Channels {
         }
     }
 
-    fn attempt(&self, target: &Target) -> (u64, Attempt) {
+    fn attempt(&self, target: &Target) -> (u64, ConnectAttempt) {
         let mut attempts = self.attempts();
         let is_outdated =
-            |attempt: &Attempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_outdated());
+            |attempt: &ConnectAttempt| matches!(attempt.peek(), Some(Ok((_, dialler, _))) if dialler.is_outdated());
         if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
             return attempt.clone();
         }
@@ -166,7 +166,7 @@ impl Channels {
         }
     }
 
-    fn attempts(&self) -> MutexGuard<'_, Attempts> {
+    fn attempts(&self) -> MutexGuard<'_, ConnectAttempts> {
         self.attempts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -180,8 +180,8 @@ fn wrong_role(address: &Address, expected: ExpectedRole, found: Option<Role>) ->
     }
 }
 
-async fn connect(identity: Option<Identity>, (address, node, class): Target) -> Result<Connected, String> {
-    let expectation = move || node.map_or(Expectation::Server, Expectation::Node);
+async fn connect(identity: Option<Identity>, (address, node, class): Target) -> Result<OpenConnection, String> {
+    let expectation = move || node.map_or(ExpectedServerRole::Server, ExpectedServerRole::Node);
     let connector = identity.map(|identity| Connector::between_roles(identity, expectation));
     let endpoint = endpoint(&address, connector.is_some(), class)?;
     let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);

@@ -30,11 +30,11 @@ use super::useful_transfer;
 /// interval.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between the caller's keep-alive messages, which is shorter than the server's ping interval.
-const CALLER_INTERVAL: Duration = Duration::from_secs(4);
+const CALLER_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(4);
 /// The minimum number of reported bytes that counts as progress. Fewer bytes may be only HTTP/2 control frames.
 const PROGRESS_BYTES_MIN: u64 = 256;
 /// The longest time that a link counts as active after a fast transfer, which is enough to cover a retransmission.
-const ACTIVITY_MAX: Duration = Duration::from_millis(1_600);
+const ACTIVE_PERIOD_MAX: Duration = Duration::from_millis(1_600);
 
 /// Whether the connections that one node has opened are moving data at a useful rate. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +45,7 @@ impl LinkActivity {
     /// slowest shared link, so occasional small messages are not mistaken for a transfer.
     pub fn record(&self, bytes: u64) {
         let (mut until, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        *until = Some((until.unwrap_or(now).max(now) + useful_transfer(bytes)).min(now + ACTIVITY_MAX));
+        *until = Some((until.unwrap_or(now).max(now) + useful_transfer(bytes)).min(now + ACTIVE_PERIOD_MAX));
     }
 
     pub(crate) fn is_moving(&self) -> bool {
@@ -93,7 +93,7 @@ impl TransferProgress {
 pub(super) async fn follow_reports(channel: Channel, activity: LinkActivity, on_progress: impl Fn()) -> Infallible {
     // the connection owns the stream of requests, which has to end when this future is dropped
     let (_following, dropped) = oneshot::channel::<()>();
-    let requests = ticks(CALLER_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
+    let requests = ticks(CALLER_KEEP_ALIVE_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
     if let Ok(mut reports) = InternalClient::new(channel).progress(requests).await {
         while let Ok(Some(report)) = reports.get_mut().message().await {
             if report.bytes >= PROGRESS_BYTES_MIN {

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::transport::STREAM_MESSAGES;
+use super::transport::STREAM_BUFFER_MESSAGES;
 use super::{MESSAGE_BYTES_MAX, progress, refusal};
 use crate::access::permit;
 
@@ -87,7 +87,7 @@ impl Internal for InternalServer {
         &self,
         request: Request<Streaming<InternalMessage>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        let (answers, results) = mpsc::channel(STREAM_MESSAGES);
+        let (answers, results) = mpsc::channel(STREAM_BUFFER_MESSAGES);
         let service = Arc::clone(&self.service);
         let peer = peer_of(request.extensions());
         let caller = request.extensions().get::<Caller>().cloned();
@@ -122,7 +122,7 @@ async fn serve_stream(
         Ok(method) => method,
         Err(status) => return drop(answers.send(Err(status)).await),
     };
-    let (user, Wire { mut outgoing, incoming }) = duplex(STREAM_MESSAGES);
+    let (user, Wire { mut outgoing, incoming }) = duplex(STREAM_BUFFER_MESSAGES);
     service.accept(method, user);
     let sending = async {
         while let Some(body) = outgoing.recv().await {

@@ -24,7 +24,7 @@ use crate::access::ExpectedRole;
 use crate::peer_request::PeerRequest;
 
 /// Messages of one stream that are buffered in each direction; HTTP/2 windows limit the rest.
-pub(super) const STREAM_MESSAGES: usize = 16;
+pub(super) const STREAM_BUFFER_MESSAGES: usize = 16;
 /// The largest call that needs no progress reports: a quarter of a second on the slowest link.
 const UNREPORTED_BYTES_MAX: usize = 16 * 1024;
 /// How long the server may take to accept a stream on an existing connection.
@@ -53,7 +53,7 @@ impl GrpcTransport {
     ) -> Result<Bytes, CallError> {
         let began = Instant::now();
         let deadline = began + time_limit;
-        if method == Method::RaftVote || matches!(PeerRequest::decode(method, &body), PeerRequest::Paths(_)) {
+        if method == Method::RaftVote || matches!(PeerRequest::decode(method, &body), PeerRequest::Connectivity(_)) {
             // open the replication connection early, so that no handshake delays a new leader's first entry or the
             // first bundle sent to it
             let (channels, to) = (self.channels.clone(), to.clone());
@@ -89,7 +89,7 @@ impl GrpcTransport {
 
     async fn stream(self, to: Address, role: ExpectedRole, method: Method) -> Result<Duplex, CallError> {
         let connection = self.channels.get(&to, role, TrafficClass::Replication).await?;
-        let (user, wire) = duplex(STREAM_MESSAGES);
+        let (user, wire) = duplex(STREAM_BUFFER_MESSAGES);
         let (progress, notices) = (connection.progress.clone(), wire.incoming.clone());
         let reports = follow_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
             progress.record();

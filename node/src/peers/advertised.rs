@@ -17,7 +17,7 @@ use super::Peers;
 
 /// The pause between two checks. They send messages only while an advertised address is not in use.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const GONE_AFTER_CHECKS: u32 = 3;
+const UNREACHABLE_AFTER_CHECKS: u32 = 3;
 
 impl Peers {
     /// Periodically switches members to their advertised addresses. Never returns.
@@ -89,7 +89,7 @@ impl Peers {
     /// Whether this process fails several probes at its old address. One failure proves nothing, because a server does
     /// not respond while it starts or stops.
     async fn is_gone_from(&self, old: &Address) -> bool {
-        for _ in 0..GONE_AFTER_CHECKS {
+        for _ in 0..UNREACHABLE_AFTER_CHECKS {
             if self.answers_at(old).await {
                 return false;
             }

@@ -11,7 +11,7 @@ use ledger::entry::Configuration;
 use ledger::governance::{GovernanceStatus, GovernedSettings, SignedChange};
 use ledger::protocol::Protocol;
 use sequencer::{Applied, Members, NodeId};
-use state::{DiskLineage, DiskRecord, Incarnation, LedgerState, Registry, Start};
+use state::{DiskLineage, DiskRecord, Incarnation, LedgerState, NodeStart, Registry};
 
 use super::refusal::Exclusion;
 
@@ -104,7 +104,7 @@ impl AppliedCluster {
         self.registry.as_ref()?.disks.get(&node).copied()
     }
 
-    pub(crate) fn start_of(&self, node: NodeId) -> Option<Start> {
+    pub(crate) fn start_of(&self, node: NodeId) -> Option<NodeStart> {
         self.disk_of(node).map(|record| record.start)
     }
 

@@ -12,10 +12,10 @@ use tokio::time::sleep;
 use super::envelope::{Envelope, Fingerprint};
 use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers};
-use crate::handshake::{Greeting, StartupStage};
+use crate::handshake::{Handshake, StartupStage};
 
 /// How long a newly started node may take to respond.
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a node that is about to join has on its disk.
@@ -45,7 +45,7 @@ impl Peers {
                 sleep(RETRY_PAUSE).await;
             }
         };
-        drop(timeout_excluding_lookup(at.as_str(), ANSWER_WAIT, asking).await);
+        drop(timeout_excluding_lookup(at.as_str(), RESPONSE_TIMEOUT, asking).await);
         found
     }
 
@@ -55,7 +55,7 @@ impl Peers {
             return (answer.from == node).then(|| self.judge_history(&answer));
         }
         // a node whose replica is not running yet, or whose release has no envelopes, responds only to a handshake
-        let greeting = Greeting::try_from_slice(&self.ask(node, at, Bytes::new()).await?).ok()?;
+        let greeting = Handshake::try_from_slice(&self.ask(node, at, Bytes::new()).await?).ok()?;
         (greeting.node == node).then_some(match greeting.stage {
             _ if greeting.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,
             StartupStage::Fresh | StartupStage::Uninitialized => CandidateHistory::Compatible,

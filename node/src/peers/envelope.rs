@@ -16,7 +16,7 @@ use super::{Peers, PeersState};
 
 /// The prefix of an envelope, whose last byte is the version. Binaries without envelope support never send this prefix,
 /// and always refuse it.
-const MARK: [u8; 8] = *b"\xffenvlp\xff\x01";
+const ENVELOPE_PREFIX: [u8; 8] = *b"\xffenvlp\xff\x01";
 /// The usual size of an envelope, in bytes.
 const ENVELOPE_BYTES_ESTIMATE: usize = 256;
 
@@ -59,7 +59,7 @@ impl Envelope {
     /// Encodes this envelope, followed by `message`.
     pub(super) fn seal(&self, message: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(ENVELOPE_BYTES_ESTIMATE + message.len());
-        bytes.extend_from_slice(&MARK);
+        bytes.extend_from_slice(&ENVELOPE_PREFIX);
         append_canonical_bytes(&mut bytes, self);
         bytes.extend_from_slice(message);
         bytes.into()
@@ -67,7 +67,7 @@ impl Envelope {
 
     /// Removes and returns a message's envelope. Returns `None` if there is no envelope that this binary can decode.
     pub(super) fn open(message: &mut Bytes) -> Option<Self> {
-        let mut rest = message.strip_prefix(&MARK)?;
+        let mut rest = message.strip_prefix(&ENVELOPE_PREFIX)?;
         let envelope = Self::deserialize(&mut rest).ok()?;
         message.advance(message.len() - rest.len());
         Some(envelope)
@@ -94,7 +94,9 @@ pub(crate) fn is_from_other_node(node: NodeId, response: &Bytes) -> bool {
 
 /// Returns the sender ids that a message claims, in its envelope and in its body.
 pub fn senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> + use<> {
-    let opened = message.strip_prefix(&MARK).and_then(|mut rest| Some((Envelope::deserialize(&mut rest).ok()?, rest)));
+    let opened = message
+        .strip_prefix(&ENVELOPE_PREFIX)
+        .and_then(|mut rest| Some((Envelope::deserialize(&mut rest).ok()?, rest)));
     let (outside, inside) = opened.map_or((None, message), |(envelope, rest)| (Some(envelope.from), rest));
     outside.into_iter().chain(sequencer::sender(method, inside))
 }

@@ -6,7 +6,7 @@ use flaws::{Flaw, is_planted};
 use ledger::identifier::canonical_bytes;
 use seams::{BoxFuture, Entropy, next_u64};
 use sequencer::StartFault;
-use state::{DiskLineage, Incarnation, Start};
+use state::{DiskLineage, Incarnation, NodeStart};
 use storage::{LogBatch, LogEngine, MetaKey, StorageFault};
 
 use super::Exclusion;
@@ -24,7 +24,7 @@ pub(super) struct NodeRecord {
     /// The cluster's incarnation, from the first message or entry that named it.
     pub(super) incarnation: Option<Incarnation>,
     /// The starts on this disk, oldest first, from the last one that is known to be registered.
-    pub(super) starts: Vec<Start>,
+    pub(super) starts: Vec<NodeStart>,
     pub(super) excluded: Option<Exclusion>,
 }
 
@@ -48,7 +48,8 @@ impl NodeRecord {
     /// Records a new process start, at which the log ends at `log_end`.
     pub(super) fn start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskLineage {
         self.excluded = self.exclusion();
-        let start = Start { number: self.starts.last().map_or(1, |last| last.number + 1), nonce: next_u64(entropy) };
+        let start =
+            NodeStart { number: self.starts.last().map_or(1, |last| last.number + 1), nonce: next_u64(entropy) };
         // the oldest starts are retained, because they show where a clone diverged from the member's disk
         self.starts.truncate(STARTS_MAX - 1);
         let earlier = self.starts.clone();
@@ -79,7 +80,7 @@ mod tests {
 
     #[test]
     fn the_record_matches_its_golden_bytes() {
-        let starts = vec![Start { number: 2, nonce: 0xab }];
+        let starts = vec![NodeStart { number: 2, nonce: 0xab }];
         let record = NodeRecord { incarnation: None, starts, excluded: Some(Exclusion::SecondCopy) };
         let golden = "01 00 01000000 0200000000000000 ab00000000000000 0102";
         assert_eq!(hex::encode(canonical_bytes(&(VERSION, record))), golden.replace(' ', ""));

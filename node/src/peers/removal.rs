@@ -16,10 +16,10 @@ use tokio::time::sleep;
 use super::envelope::Envelope;
 use super::refusal::PeerRefusal;
 use super::{Exclusion, Peers, PeersState, follow_signed_changes};
-use crate::message_prefix::Mark;
+use crate::message_prefix::MessagePrefix;
 
 /// The prefix of a removal inquiry. The request holds the number of the first signed change that the sender is missing.
-pub(crate) const MARK: Mark = Mark(b"\xffremoved?\x01");
+pub(crate) const REMOVAL_INQUIRY_PREFIX: MessagePrefix = MessagePrefix(b"\xffremoved?\x01");
 /// Shortest time between two inquiries.
 const INQUIRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -36,7 +36,7 @@ impl Peers {
     pub(crate) fn removal_evidence(&self, state: &LedgerState, first_change: Option<u64>) -> Bytes {
         let changes = first_change.and_then(|first| state.signed_changes(first, SIGNED_CHANGES_MAX).ok());
         let membership_index = self.applied().membership_index;
-        MARK.encode(&RemovalEvidence { membership_index, changes: changes.unwrap_or_default() })
+        REMOVAL_INQUIRY_PREFIX.encode(&RemovalEvidence { membership_index, changes: changes.unwrap_or_default() })
     }
 
     /// Asks the other voters in the background whether this node was removed, unless an inquiry is already running.
@@ -60,10 +60,11 @@ impl Peers {
         let (applied, at) = (self.applied(), self.address_of(voter)?);
         let mut signed = applied.governance.clone();
         loop {
-            let mut message = self.ask(voter, &at, self.seal(voter, &MARK.encode(&(signed.changes + 1)))).await?;
+            let mut message =
+                self.ask(voter, &at, self.seal(voter, &REMOVAL_INQUIRY_PREFIX.encode(&(signed.changes + 1)))).await?;
             let answer = Envelope::open(&mut message)?;
             self.admit_answer(voter, &at, &answer).ok()?;
-            let evidence: RemovalEvidence = MARK.decode(&message)?;
+            let evidence: RemovalEvidence = REMOVAL_INQUIRY_PREFIX.decode(&message)?;
             let is_credible = answer.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
                 && evidence.membership_index > applied.membership_index
                 && self.is_witness(&self.state(), &answer);

@@ -14,12 +14,12 @@ use ledger::identifier::canonical_bytes;
 use proto::ProblemKind;
 use seams::{Address, CallError, Method};
 use sequencer::{NodeId, RaftRole, Sequencer};
-use state::Start;
+use state::NodeStart;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::envelope::Envelope;
 use super::{Exclusion, PeerState, Peers};
-use crate::handshake::Greeting;
+use crate::handshake::Handshake;
 
 /// How long a node may take to respond to a probe. An older binary first confirms its handshake with a majority, which
 /// takes up to a second.
@@ -27,13 +27,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Pause between two rounds of probes while a member is missing.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between rounds of probes while the first election is waiting for a voter.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const FIRST_ELECTION_PAUSE: Duration = Duration::from_millis(50);
 /// The delay after which a node without a leader checks, once, that it is reachable at its advertised address.
-const OWN_PROBE_AFTER: Duration = Duration::from_secs(2);
+const SELF_PROBE_DELAY: Duration = Duration::from_secs(2);
 /// The interval between rounds of probes in a healthy cluster.
 const FULL_ROUND_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the leader waits for a new address to be committed.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+const ADDRESS_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handshake request in which a binary without envelope support advertises its address.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
@@ -45,7 +45,7 @@ struct Introduction {
 
 /// The response to a probe.
 #[derive(Debug, BorshSerialize, BorshDeserialize)]
-struct ProbeAnswer {
+struct ProbeResponse {
     http_address: Option<String>,
     /// The index after the last entry of the responding node's log.
     log_end: u64,
@@ -63,7 +63,7 @@ impl Peers {
             false => self.address_of(node),
         };
         let found = members.all().filter_map(|(node, _)| Some((node, address_of(node)?.to_string())));
-        canonical_bytes(&ProbeAnswer {
+        canonical_bytes(&ProbeResponse {
             http_address: self.0.options.http_address.clone(),
             log_end: self.log_end(),
             members: found.collect(),
@@ -82,7 +82,7 @@ impl Peers {
 
     /// Starts a background search for a member, because the process identified by `start` claims to be that member at
     /// address `claimed`.
-    pub(super) fn search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<Start>) {
+    pub(super) fn search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<NodeStart>) {
         if std::mem::replace(&mut peer.is_searching, true) {
             return;
         }
@@ -102,7 +102,7 @@ impl Peers {
 
     /// Decides after a search whether the process that claimed a node id is unreachable or a clone. The search began
     /// after the claim, so any other process that responded either ran concurrently or started later.
-    fn judge_claim(&self, node: NodeId, start: Start, is_found: bool) {
+    fn judge_claim(&self, node: NodeId, start: NodeStart, is_found: bool) {
         let mut state = self.state();
         let peer = state.peers.entry(node).or_default();
         match &peer.seen {
@@ -164,7 +164,7 @@ impl Peers {
             Some(answer) if self.admit_answer(node, at, &answer).is_err() => return false,
             // the peer responded, but has not confirmed this node's identity yet
             Some(answer) if answer.refusal.is_some() => return true,
-            Some(envelope) => ProbeAnswer::try_from_slice(&message).ok().and_then(|answer| {
+            Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|answer| {
                 let mut state = self.state();
                 state.first_election.record_answer(node, Some(answer.log_end));
                 let requests_move = answer.members.contains(&(node, envelope.address));
@@ -205,9 +205,9 @@ impl Peers {
     }
 
     /// Handles the handshake that an older binary returns for a probe, and sends that peer this node's address.
-    async fn greet_older_program(&self, node: NodeId, at: &Address, answer: &[u8]) -> Option<Greeting> {
+    async fn greet_older_program(&self, node: NodeId, at: &Address, answer: &[u8]) -> Option<Handshake> {
         let cluster = self.0.dependencies.identity.cluster;
-        let greeting = Greeting::try_from_slice(answer).ok();
+        let greeting = Handshake::try_from_slice(answer).ok();
         let greeting =
             greeting.filter(|it| (it.node, it.cluster) == (node, cluster) && self.meets_older_program(node))?;
         let introduction = Introduction { node: self.id(), cluster, address: self.0.options.address.to_string() };
@@ -224,7 +224,7 @@ impl Peers {
 
     /// Identifies the process that responds as `node` at an address. Unlike a probe, this does not accept the process
     /// as the member.
-    pub(super) async fn process_at(&self, node: NodeId, at: &Address) -> Option<Start> {
+    pub(super) async fn process_at(&self, node: NodeId, at: &Address) -> Option<NodeStart> {
         let answer = Envelope::open(&mut self.ask(node, at, self.seal(node, &[])).await?)?;
         (answer.from == node).then_some(answer.disk.start)
     }
@@ -234,7 +234,7 @@ impl Peers {
     pub(super) async fn probe_members(self, sequencer: Sequencer) {
         let mut next_full_round = Instant::now();
         // this node's own server does not respond immediately after startup
-        let mut own_probe = Some(Instant::now() + OWN_PROBE_AFTER);
+        let mut own_probe = Some(Instant::now() + SELF_PROBE_DELAY);
         loop {
             let is_full = Instant::now() >= next_full_round;
             let is_led = sequencer.is_led();
@@ -260,7 +260,8 @@ impl Peers {
             }
             self.write_moves(&sequencer).await;
             let voters = self.other_voters();
-            let pause = if self.state().first_election.awaits(voters.into_iter()) { FIRST_PAUSE } else { ROUND_PAUSE };
+            let pause =
+                if self.state().first_election.awaits(voters.into_iter()) { FIRST_ELECTION_PAUSE } else { ROUND_PAUSE };
             drop(timeout(pause, self.0.moved.notified()).await);
         }
     }
@@ -276,7 +277,7 @@ impl Peers {
                 peer.moved_from(known)
             };
             let Some(address) = moved.filter(|_| status.role == RaftRole::Leader) else { continue };
-            let written = timeout(MOVE_TIMEOUT, sequencer.move_member(node, address.clone())).await;
+            let written = timeout(ADDRESS_CHANGE_TIMEOUT, sequencer.move_member(node, address.clone())).await;
             if !matches!(written, Ok(Ok(()))) {
                 tracing::debug!(node, %address, ?written, "the new address is not in the membership yet");
             }

@@ -16,12 +16,12 @@ use crate::network::next_message;
 use crate::peer_request::PeerRequest;
 
 /// The error codes with which an older binary's sequencer (2) and other services (400) refuse an envelope.
-const UNREADABLE: [u16; 2] = [2, 400];
+const ENVELOPE_UNSUPPORTED_CODES: [u16; 2] = [2, 400];
 
 /// Whether a request to a node is sent with or without an envelope.
-enum Sending {
-    Sealed(Box<Envelope>),
-    Bare,
+enum RequestFraming {
+    WithEnvelope(Box<Envelope>),
+    WithoutEnvelope,
 }
 
 impl Peers {
@@ -90,7 +90,7 @@ impl Peers {
         Duplex { outgoing, incoming }
     }
 
-    fn sending(&self, node: NodeId, method: Method) -> Result<Sending, CallError> {
+    fn sending(&self, node: NodeId, method: Method) -> Result<RequestFraming, CallError> {
         let mut state = self.state();
         if state.has_ended() {
             return Err(CallError::Unreachable("this node no longer participates in the cluster".to_owned()));
@@ -104,11 +104,11 @@ impl Peers {
         let envelope = self.envelope(&state, node);
         let peer = state.peers.entry(node).or_default();
         if !peer.is_older_program || envelope.incarnation.is_some() {
-            return Ok(Sending::Sealed(Box::new(envelope)));
+            return Ok(RequestFraming::WithEnvelope(Box::new(envelope)));
         }
         // without envelopes, the responding process cannot be identified
         (peer.seen, peer.answered_at) = (None, None);
-        Ok(Sending::Bare)
+        Ok(RequestFraming::WithoutEnvelope)
     }
 
     /// Records that a node's handshake shows a binary without envelope support. Returns false if such a binary can no
@@ -144,11 +144,11 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let transport = &self.0.dependencies.transport;
-        let Sending::Sealed(envelope) = self.sending(node, method)? else {
+        let RequestFraming::WithEnvelope(envelope) = self.sending(node, method)? else {
             return transport.call_node(node, &at, method, body, timeout).await;
         };
         match transport.call_node(node, &at, method, envelope.seal(&body), timeout).await {
-            Err(CallError::Refused { code, .. }) if UNREADABLE.contains(&code) => {
+            Err(CallError::Refused { code, .. }) if ENVELOPE_UNSUPPORTED_CODES.contains(&code) => {
                 // only a handshake can show whether the older binary at that address is the expected node
                 self.search(node, self.state().peers.entry(node).or_default(), at.clone(), None);
                 Err(CallError::Unreachable(format!(
@@ -162,7 +162,7 @@ impl Peers {
     async fn open_at(self, node: NodeId, at: Address, method: Method) -> Result<Duplex, CallError> {
         let sending = self.sending(node, method)?;
         let mut stream = self.0.dependencies.transport.open_node(node, &at, method).await?;
-        let Sending::Sealed(envelope) = sending else { return Ok(stream) };
+        let RequestFraming::WithEnvelope(envelope) = sending else { return Ok(stream) };
         let unopened = |why: &str| CallError::Unreachable(format!("{at} did not accept the stream: {why}"));
         stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| unopened("the stream has ended"))?;
         let answer = next_message(&mut stream).await.ok_or_else(|| unopened("the stream has ended"))?;

@@ -11,7 +11,7 @@ use storage::{KvVolume, LogOptions, SegmentLog};
 
 use super::record::NodeRecord;
 use super::{AppliedCluster, Exclusion};
-use crate::data_dir::{LOG, data_owner, volume};
+use crate::data_dir::{LOG_DIRECTORY, data_owner, volume};
 
 /// Clears the removal that is recorded in a data directory. Returns the node id, and whether there was a removal to clear.
 ///
@@ -20,7 +20,7 @@ use crate::data_dir::{LOG, data_owner, volume};
 pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
     let (cluster, node) = data_owner(data_dir)?;
     let volume = volume(data_dir, &cluster, node);
-    let log = SegmentLog::open(&data_dir.join(LOG), &volume.identity, LogOptions::default())?;
+    let log = SegmentLog::open(&data_dir.join(LOG_DIRECTORY), &volume.identity, LogOptions::default())?;
     let identity = LedgerIdentity { cluster: ClusterId::of_name(&cluster), group: 0 };
     let state = LedgerState::open(volume.open()?, identity, Limits::V1)?;
     if AppliedCluster::of(&state).context("the membership in the ledger cannot be read")?.has_removed(node) {

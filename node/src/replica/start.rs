@@ -16,9 +16,9 @@ use validator::{PoolOptions, ServiceOptions, ValidatorPool, ValidatorService};
 
 use super::{Replica, ReplicaInner};
 use crate::clocks::{ClockedTransport, Clocks};
-use crate::connectivity::{self, Paths};
-use crate::gateway::{Deliveries, Gateway, GatewayDependencies, GatewayOptions, Waiting};
-use crate::heads::Heads;
+use crate::connectivity::{self, Connectivity};
+use crate::gateway::{BundleWaiters, Deliveries, Gateway, GatewayDependencies, GatewayOptions};
+use crate::heads::HeadExchange;
 use crate::integrity::{self, Integrity, ScrubOptions, Scrubber};
 use crate::leadership::{self, Demotion, TransferHistory};
 use crate::network::LinkActivity;
@@ -26,7 +26,7 @@ use crate::peers::{AppliedCluster, PeerOptions, Peers, PeersDependencies};
 use crate::restore_guard::RestoreGuard;
 use crate::round_trips::RoundTrips;
 use crate::state_machine::LedgerMachine;
-use crate::state_transfer::{Fetcher, Vouching, VouchingDependencies};
+use crate::state_transfer::{Fetcher, StateTransfer, StateTransferDependencies};
 use crate::transaction_metrics::TransactionMetrics;
 
 /// The options of a replica.
@@ -140,7 +140,7 @@ impl Replica {
         let state = Arc::new(state.with_protocol_newest(options.protocol_newest)?);
         let ReplicaDependencies { transport: bare_transport, link_activity, compute, clock, entropy, log, integrity } =
             supplied.clone();
-        let waiting = Arc::new(Waiting::default());
+        let waiting = Arc::new(BundleWaiters::default());
         let observer = Arc::clone(&waiting);
         let metrics = Arc::new(TransactionMetrics::default());
         let machine = LedgerMachine::new(
@@ -158,7 +158,7 @@ impl Replica {
         let (fetcher, listed) = (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.listed);
         let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
             options;
-        let paths = Paths::new(peers.clone());
+        let paths = Connectivity::new(peers.clone());
         let transport: Arc<dyn Transport> = Arc::new(paths.clone());
         let clocks = Arc::new(Clocks::new(clock).accepting(accepted_day_ms));
         let clocked = ClockedTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
@@ -197,7 +197,7 @@ impl Replica {
             restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
-        let vouching = Vouching::start(VouchingDependencies {
+        let vouching = StateTransfer::start(StateTransferDependencies {
             fetcher,
             integrity: integrity.clone(),
             key: key.clone(),
@@ -207,7 +207,8 @@ impl Replica {
             transport: bare_transport,
             compute: Arc::clone(&compute),
         });
-        let heads = Heads::start(key.clone(), sequencer, state, peers.clone(), dependencies.round_trips.clone(), heads);
+        let heads =
+            HeadExchange::start(key.clone(), sequencer, state, peers.clone(), dependencies.round_trips.clone(), heads);
         let service = ValidatorService::new(validation, identity, Limits::V1, key.clone(), Arc::clone(&compute));
         let tasks = TaskGroup::current().unwrap_or_default();
         drop(tasks.spawn(integrity.clone().record_cluster(cluster.clone(), Arc::clone(&compute))));

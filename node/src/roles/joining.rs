@@ -23,10 +23,10 @@ use seams::Transport;
 use service::settings::MemberList;
 use tokio::time::sleep;
 
-use crate::handshake::{Greeting, StartupStage, greet};
+use crate::handshake::{Handshake, StartupStage, greet};
 use crate::replica::Replica;
 
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Rounds between two log messages about missing members: about ten seconds.
 const ROUNDS_PER_WARNING: u32 = 100;
 
@@ -45,7 +45,7 @@ enum JoinDecision {
     /// A cluster exists. `is_registered` says whether this node is registered in it.
     Cluster { known: bool },
     /// Too few members gave a conclusive response. The set contains the members that did not.
-    Unclear(BTreeSet<u64>),
+    Inconclusive(BTreeSet<u64>),
 }
 
 impl ConfiguredCluster {
@@ -66,7 +66,7 @@ impl ConfiguredCluster {
                 self.node
             ),
             JoinDecision::Cluster { known: false } | JoinDecision::NoCluster => Ok(()),
-            JoinDecision::Unclear(_) => {
+            JoinDecision::Inconclusive(_) => {
                 unreachable!("a node with an empty disk waits until the responses are conclusive")
             }
         }
@@ -92,7 +92,7 @@ impl ConfiguredCluster {
                     Err(fault) => Err(fault.into()),
                 }
             }
-            JoinDecision::Cluster { .. } | JoinDecision::Unclear(_) => Ok(false),
+            JoinDecision::Cluster { .. } | JoinDecision::Inconclusive(_) => Ok(false),
         }
     }
 
@@ -100,11 +100,11 @@ impl ConfiguredCluster {
     async fn decide(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
         for round in 0_u32.. {
             match self.ask(transport).await? {
-                JoinDecision::Unclear(missing) => {
+                JoinDecision::Inconclusive(missing) => {
                     if round % ROUNDS_PER_WARNING == 5 {
                         tracing::warn!(?missing, "waiting for other members to form the cluster or to join it");
                     }
-                    sleep(PAUSE).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 clear @ (JoinDecision::NoCluster | JoinDecision::Cluster { .. }) => return Ok(clear),
             }
@@ -120,7 +120,7 @@ impl ConfiguredCluster {
         let mut known = None;
         let mut missing = BTreeSet::new();
         for ((node, address), greeting) in others.iter().zip(greetings) {
-            let Ok(Greeting { node: found, cluster: ledger, stage, .. }) = greeting else {
+            let Ok(Handshake { node: found, cluster: ledger, stage, .. }) = greeting else {
                 missing.insert(*node);
                 continue;
             };
@@ -146,7 +146,7 @@ impl ConfiguredCluster {
         }
         Ok(match known {
             Some(known) => JoinDecision::Cluster { known },
-            None if !missing.is_empty() || !listed => JoinDecision::Unclear(missing),
+            None if !missing.is_empty() || !listed => JoinDecision::Inconclusive(missing),
             // the founder may need this node for its first majority
             None if founded => JoinDecision::Cluster { known: false },
             None => JoinDecision::NoCluster,
@@ -171,9 +171,9 @@ mod tests {
 
     /// A mock transport that returns each member's handshake by address. Calls to other addresses time out.
     #[derive(Debug)]
-    struct MemberGreetings(BTreeMap<Address, Greeting>);
+    struct MemberHandshakes(BTreeMap<Address, Handshake>);
 
-    impl Transport for MemberGreetings {
+    impl Transport for MemberHandshakes {
         fn call(
             &self,
             to: &Address,
@@ -248,15 +248,15 @@ mod tests {
             let others = (1..=3).filter(|node| *node != asking).zip(message.split(' '));
             let greeting = |(node, word)| {
                 let stage = stage(word, asking)?;
-                Some((address(node), Greeting { node, cluster, stage, http_address: None }))
+                Some((address(node), Handshake { node, cluster, stage, http_address: None }))
             };
-            let transport = MemberGreetings(others.filter_map(greeting).collect());
+            let transport = MemberHandshakes(others.filter_map(greeting).collect());
             let configured = ConfiguredCluster { node: asking, cluster, members: members.clone() };
             let found = match configured.ask(&transport).await.unwrap() {
                 JoinDecision::NoCluster => "no cluster",
                 JoinDecision::Cluster { known: true } => "lost its disk",
                 JoinDecision::Cluster { known: false } => "welcome",
-                JoinDecision::Unclear(_) => "unclear",
+                JoinDecision::Inconclusive(_) => "unclear",
             };
             assert_eq!(found, expected, "node {asking}: {message}");
         }

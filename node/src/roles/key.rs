@@ -6,7 +6,7 @@ use service::KeyFile;
 use storage::{LogEngine, LogOptions, MetaKey, SegmentLog, StorageFault};
 
 use crate::config::NodeConfig;
-use crate::data_dir::{LOG, data_identity};
+use crate::data_dir::{LOG_DIRECTORY, data_identity};
 
 pub(super) fn node_key(config: &NodeConfig) -> anyhow::Result<SigningKey> {
     let file = KeyFile {
@@ -21,7 +21,7 @@ pub(super) fn node_key(config: &NodeConfig) -> anyhow::Result<SigningKey> {
 /// Whether the log shows that the node has taken part in a cluster. A directory that `seriatim restore` has just
 /// created has a log, but no entries and no key yet.
 fn has_been_member(config: &NodeConfig) -> Result<bool, StorageFault> {
-    let directory = config.data_dir.join(LOG);
+    let directory = config.data_dir.join(LOG_DIRECTORY);
     if !storage::is_created(&directory) {
         return Ok(false);
     }

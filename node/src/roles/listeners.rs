@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
-use service::connections::{Connections, connections_max, raise_open_files};
+use service::connections::{LimitedListener, connections_max, raise_open_files};
 use service::http::{Servers, bind};
 use tls::{ApplicationProtocol, Identity};
 use tokio::net::TcpListener;
@@ -38,7 +38,7 @@ impl Listeners {
         router: axum::Router,
         identity: Option<&Identity>,
     ) -> Servers {
-        let grpc = Connections::new(self.grpc, connections_max(raise_open_files()), PREFACE_BYTES)
+        let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_files()), PREFACE_BYTES)
             .secured(identity.cloned(), ApplicationProtocol::Grpc);
         let mut servers = Servers::default();
         let stopped = servers.stopped();

@@ -28,8 +28,8 @@ use super::{Ready, advertised};
 use crate::api::{Api, NodeInfo};
 use crate::backup::refuse_unfinished;
 use crate::config::NodeConfig;
-use crate::data_dir::{LEDGER, LOG, data_identity, volume};
-use crate::gateway::{Delays, GatewayOptions};
+use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_identity, volume};
+use crate::gateway::{GatewayOptions, SubmissionDelays};
 use crate::integrity::{Integrity, StartupFiles};
 use crate::leadership::SHUTDOWN_HANDOVER_TIMEOUT;
 use crate::network::{Channels, GrpcTransport, MESSAGE_BYTES_MAX};
@@ -38,7 +38,7 @@ use crate::replica::{Replica, ReplicaDependencies, ReplicaFault, ReplicaOptions,
 use crate::{grpc, http};
 
 /// How long a stopping node waits for its admitted submissions to complete.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for its sequencer to shut down, including any leadership transfer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 const _: () = assert!(
@@ -50,8 +50,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a starting node waits for the names of its members to resolve: enough for two silent name servers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Heartbeats per election timeout, so that a few lost ones do not start an election.
-const HEARTBEATS: u32 = 10;
-const UNOPENED: &str = "the node's data cannot be opened";
+const HEARTBEATS_PER_ELECTION_TIMEOUT: u32 = 10;
+const OPEN_FAILED_MESSAGE: &str = "the node's data cannot be opened";
 
 /// A running node. Stop it with [`RunningNode::stop`]; dropping it leaves its tasks running.
 #[derive(Debug)]
@@ -101,7 +101,10 @@ impl RunningNode {
     /// # Errors
     /// As [`Self::start`].
     #[compiled_once]
-    pub async fn start_with_delays(config: NodeConfig, delays: Option<Arc<dyn Delays>>) -> anyhow::Result<Self> {
+    pub async fn start_with_delays(
+        config: NodeConfig,
+        delays: Option<Arc<dyn SubmissionDelays>>,
+    ) -> anyhow::Result<Self> {
         let gateway = GatewayOptions { delays, ..gateway_options(&config) };
         // boxed, because this future is large and would make every caller's as large
         Box::pin(async { NodeHost::new(config, gateway).await?.start(None).await }).await
@@ -161,7 +164,7 @@ impl RunningNode {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        if timeout(ANSWER_TIMEOUT, answered).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, answered).await.is_err() {
             tracing::warn!("stopping with pending submissions: clients can query other nodes for the outcomes");
         }
         if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
@@ -204,7 +207,7 @@ impl NodeHost {
             options: config.tables,
             ..volume(&config.data_dir, &config.cluster, config.id)
         });
-        let integrity = Integrity::load(config.id, volume, Arc::clone(&clock)).context(UNOPENED)?;
+        let integrity = Integrity::load(config.id, volume, Arc::clone(&clock)).context(OPEN_FAILED_MESSAGE)?;
         Ok(Self { config, gateway, info, key, identity, listeners, ready, compute, clock, integrity })
     }
 
@@ -257,9 +260,9 @@ impl NodeHost {
             }
             configured.admit_fresh(&transport).await?;
         }
-        let (path, owner) = (config.data_dir.join(LOG), data_identity(&config.cluster, config.id));
+        let (path, owner) = (config.data_dir.join(LOG_DIRECTORY), data_identity(&config.cluster, config.id));
         let log = offload(&*self.compute, move || SegmentLog::open(&path, &owner, LogOptions::default())).await;
-        let log = Arc::new(log.context(UNOPENED)?);
+        let log = Arc::new(log.context(OPEN_FAILED_MESSAGE)?);
         run.log = Arc::downgrade(&log);
         let dependencies = ReplicaDependencies {
             transport: Arc::new(transport.clone()),
@@ -272,7 +275,7 @@ impl NodeHost {
         };
         let options = replica_options(config, self.gateway.clone(), &self.info, self.key.clone());
         let replica = Replica::start(options, dependencies).await.context("the replica failed to start")?;
-        api.process_health().watch_directory(&config.data_dir, &[LOG, LEDGER])?;
+        api.process_health().watch_directory(&config.data_dir, &[LOG_DIRECTORY, LEDGER_DIRECTORY])?;
         if replica.state().is_private() && config.tls.is_none() {
             replica.shutdown().await;
             anyhow::bail!("the ledger is private, and needs TLS: set --tls-ca, --tls-certificate and --tls-key");
@@ -333,7 +336,7 @@ fn ready(config: &NodeConfig, grpc: SocketAddr, http: SocketAddr, address: &Addr
 /// Whether the node has never run in this directory. The log is created before the tables, so tables without a log mean
 /// that the log was lost.
 fn is_fresh(data_dir: &Path) -> anyhow::Result<bool> {
-    let (log, ledger) = (data_dir.join(LOG), data_dir.join(LEDGER));
+    let (log, ledger) = (data_dir.join(LOG_DIRECTORY), data_dir.join(LEDGER_DIRECTORY));
     let has_log = storage::is_created(&log);
     if !has_log && storage::is_created(&ledger) {
         bail!(
@@ -402,7 +405,7 @@ fn sequencer_options(config: &NodeConfig) -> sequencer::SequencerOptions {
     if let Some(shortest) = config.election_timeout {
         options.election_timeout_min = shortest;
         options.election_timeout_max = shortest * 16 / 13;
-        options.heartbeat = shortest / HEARTBEATS;
+        options.heartbeat = shortest / HEARTBEATS_PER_ELECTION_TIMEOUT;
     }
     if let Some(bytes) = config.log_bytes_max {
         options.log_bytes_max = bytes;

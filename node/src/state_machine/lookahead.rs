@@ -20,7 +20,7 @@ pub(super) const ENTRIES_MAX: usize = 16;
 const BYTES_MAX: usize = 4 << 20;
 /// The maximum number of applied bundles that wait for a worker to free them. The applying thread frees any further
 /// bundles itself.
-const RETIRED_MAX: usize = 4;
+const BUNDLES_TO_FREE_MAX: usize = 4;
 
 pub(super) struct Lookahead {
     state: Arc<LedgerState>,
@@ -86,7 +86,7 @@ impl Lookahead {
 
     pub(super) fn retire(&self, applied: DecodedBundle) {
         let mut retired = lock(&self.retired);
-        if retired.len() < RETIRED_MAX {
+        if retired.len() < BUNDLES_TO_FREE_MAX {
             retired.push(applied);
         }
     }

@@ -12,14 +12,14 @@ use ledger::governance::GovernanceStatus;
 use seams::Address;
 use sequencer::NodeId;
 
-use super::messages::{VouchAnswer, VouchRequest};
-use super::{FetchGoal, Fetcher, VOUCHERS_MIN};
+use super::messages::{StateRequest, StateResponse};
+use super::{COSIGNERS_MIN, FetchGoal, Fetcher};
 use crate::peers::follow_signed_changes;
 
 /// The maximum number of rounds in which addresses reported by other members are tried.
 const HINT_ROUNDS_MAX: usize = 3;
 
-pub(super) struct Witnesses {
+pub(super) struct Cosigners {
     /// The other nodes that may co-sign, with their keys if known.
     pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
     /// The nodes that responded and reported a governed ledger, whether or not they are trusted.
@@ -28,14 +28,14 @@ pub(super) struct Witnesses {
     pub(super) stuck: BTreeSet<NodeId>,
 }
 
-impl Witnesses {
+impl Cosigners {
     pub(super) fn able_to_vouch(&self) -> usize {
         self.reached.keys().filter(|node| self.trusted.contains_key(node) && !self.stuck.contains(node)).count()
     }
 }
 
 impl Fetcher {
-    pub(super) async fn find_witnesses(&self, goal: &FetchGoal) -> Witnesses {
+    pub(super) async fn find_witnesses(&self, goal: &FetchGoal) -> Cosigners {
         let own = self.peers.id();
         let mut status = self.peers.applied().governance.clone();
         let mut untried = self.peers.known_addresses();
@@ -47,11 +47,11 @@ impl Fetcher {
         loop {
             tried.extend(untried.iter().cloned());
             untried.extend(reached.clone());
-            let request = VouchRequest::Members { first_change: status.changes + 1 };
+            let request = StateRequest::Members { first_change: status.changes + 1 };
             let answers = join_all(untried.iter().map(|(node, at)| self.ask(*node, at, request))).await;
             let (before, mut hints) = (status.clone(), BTreeSet::new());
             for ((node, at), answer) in untried.into_iter().zip(answers) {
-                let Some(VouchAnswer::Members { addresses, changes }) = answer else { continue };
+                let Some(StateResponse::Members { addresses, changes }) = answer else { continue };
                 reached.insert(node, at);
                 hints.extend(BTreeMap::from_iter(addresses).into_iter().map(|(node, at)| (node, Address::new(at))));
                 status =
@@ -67,11 +67,11 @@ impl Fetcher {
                     // members may have exchanged their addresses since --members was written
                     let sought = trusted.keys().copied().chain([goal.supplier]).filter(is_sought);
                     let anywhere = sought.flat_map(|node| tried.iter().map(move |(_, at)| (node, at.clone())));
-                    let is_short = !reached.contains_key(&goal.supplier) || reached.len() < VOUCHERS_MIN;
+                    let is_short = !reached.contains_key(&goal.supplier) || reached.len() < COSIGNERS_MIN;
                     untried = anywhere.filter(|guess| is_short && !tried.contains(guess)).collect();
                 }
                 if untried.is_empty() || hint_rounds > HINT_ROUNDS_MAX {
-                    return Witnesses { trusted, reached, stuck: BTreeSet::new() };
+                    return Cosigners { trusted, reached, stuck: BTreeSet::new() };
                 }
             }
         }

@@ -13,11 +13,11 @@ use state::{ChunkEntry, ChunkList, LedgerState, StateFault, StateImport, StatePa
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{PAUSE_MAX, REPORT_INTERVAL};
-use super::messages::{PIECE_BYTES, TRANSFER_TIMEOUT, VouchAnswer, VouchRequest};
+use super::messages::{PIECE_BYTES, StateRequest, StateResponse, TRANSFER_TIMEOUT};
 use super::{Fetcher, LocatedState, lock};
 
 /// The number of times that a chunk is requested from each source before the whole download is abandoned.
-const CHUNK_ROUNDS: usize = 10;
+const CHUNK_ATTEMPTS_MAX: usize = 10;
 /// An upper bound on the size of a chunk, which holds up to 2 MiB plus one batch.
 const CHUNK_BYTES_MAX: u64 = 1 << 30;
 
@@ -112,14 +112,14 @@ impl Fetcher {
         part: StatePart,
         hash: Hash,
     ) -> Option<ChunkList> {
-        for _ in 0..CHUNK_ROUNDS {
+        for _ in 0..CHUNK_ATTEMPTS_MAX {
             let mut answers = FuturesUnordered::new();
             for (position, (node, at)) in sources.iter().cloned().enumerate() {
                 answers
-                    .push(async move { (position, self.ask(node, &at, VouchRequest::Chunks { index, part }).await) });
+                    .push(async move { (position, self.ask(node, &at, StateRequest::Chunks { index, part }).await) });
             }
             while let Some((position, answer)) = answers.next().await {
-                if let Some(VouchAnswer::Chunks(chunks)) = answer
+                if let Some(StateResponse::Chunks(chunks)) = answer
                     && part_hash(part, &chunks) == hash
                 {
                     sources.rotate_left(position);
@@ -139,7 +139,7 @@ impl Fetcher {
         name: (u64, StatePart, u64),
         entry: &ChunkEntry,
     ) -> Option<Vec<u8>> {
-        for _ in 0..CHUNK_ROUNDS {
+        for _ in 0..CHUNK_ATTEMPTS_MAX {
             for _ in 0..sources.len() {
                 sources.rotate_left(1);
                 if let Some(chunk) = self.chunk_from(sources.first()?, name, entry).await {
@@ -159,8 +159,8 @@ impl Fetcher {
     ) -> Option<Vec<u8>> {
         let (length, mut chunk) = (|bytes: &[u8]| u64::try_from(bytes.len()).unwrap_or(u64::MAX), Vec::new());
         while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
-            match self.ask(*node, at, VouchRequest::Chunk { index, part, number, offset: length(&chunk) }).await {
-                Some(VouchAnswer::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
+            match self.ask(*node, at, StateRequest::Chunk { index, part, number, offset: length(&chunk) }).await {
+                Some(StateResponse::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
                 Some(_) | None => return None,
             }
         }

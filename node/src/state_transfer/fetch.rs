@@ -11,9 +11,9 @@ use sequencer::{Members, NodeId};
 use state::StatePart;
 use tokio::time::{Instant, sleep};
 
-use super::cosigners::Witnesses;
-use super::messages::{VouchAnswer, VouchRequest, Voucher};
-use super::{VOUCHERS_MIN, lock};
+use super::cosigners::Cosigners;
+use super::messages::{SignedStateHashes, StateRequest, StateResponse};
+use super::{COSIGNERS_MIN, lock};
 use crate::peers::Peers;
 use crate::replica::ReplicaOptions;
 
@@ -59,8 +59,8 @@ pub(crate) struct FetchGoal {
 impl FetchGoal {
     /// Returns the log index of the offered export, unless it is too old for a repair. In a running replica, Raft
     /// itself rejects a state that is too old.
-    const fn usable_copy(&self, answer: &VouchAnswer) -> Option<u64> {
-        let VouchAnswer::Copy { index } = *answer else { return None };
+    const fn usable_copy(&self, answer: &StateResponse) -> Option<u64> {
+        let StateResponse::Copy { index } = *answer else { return None };
         if self.is_repair && index < self.index_min { None } else { Some(index) }
     }
 }
@@ -80,11 +80,11 @@ impl LocatedState {
 
 /// The members' responses to a request for the signed hashes of one state export.
 #[derive(Debug, Default)]
-struct VoucherPoll {
+struct SignaturePoll {
     /// The signed hashes from trusted nodes, at most one per key.
-    trusted: BTreeMap<NodeId, Voucher>,
+    trusted: BTreeMap<NodeId, SignedStateHashes>,
     /// The leader's signed hashes, whether or not the leader is trusted.
-    leader: Option<Voucher>,
+    leader: Option<SignedStateHashes>,
     hashing: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     behind: BTreeSet<NodeId>,
@@ -100,13 +100,13 @@ pub(crate) struct FetchProgress {
     index_min: u64,
     /// The members that applied entries beyond the last export's index without creating that export.
     passed: BTreeSet<NodeId>,
-    gaps: BTreeMap<NodeId, Gap>,
+    gaps: BTreeMap<NodeId, AppliedIndexGap>,
 }
 
 /// Records that a member and the leader have applied the log up to different indexes, so they cannot co-sign the same
 /// state.
 #[derive(Debug)]
-struct Gap {
+struct AppliedIndexGap {
     /// The log index that either the member or the leader has not reached.
     index: u64,
     /// Whether the member is ahead of the leader. It may know of an earlier leader's commits, which the current leader
@@ -126,7 +126,7 @@ impl FetchProgress {
     }
 
     /// Records a poll in which too few members co-signed the export at `index`.
-    fn note_poll(&mut self, poll: &VoucherPoll, leader: NodeId, index: u64, is_common: bool) {
+    fn note_poll(&mut self, poll: &SignaturePoll, leader: NodeId, index: u64, is_common: bool) {
         self.is_hashing = !poll.hashing.is_empty();
         if is_common && poll.hashing.is_empty() {
             self.passed = poll.absent.iter().copied().filter(|node| *node != leader).collect();
@@ -135,7 +135,7 @@ impl FetchProgress {
             }
         }
         for node in &poll.behind {
-            self.gaps.entry(*node).or_insert(Gap { index, is_ahead: false, since: Instant::now() });
+            self.gaps.entry(*node).or_insert(AppliedIndexGap { index, is_ahead: false, since: Instant::now() });
         }
     }
 
@@ -143,7 +143,7 @@ impl FetchProgress {
     fn note_standstill(&mut self) {
         let index = std::mem::take(&mut self.index_min);
         for node in std::mem::take(&mut self.passed) {
-            self.gaps.entry(node).or_insert(Gap { index, is_ahead: true, since: Instant::now() });
+            self.gaps.entry(node).or_insert(AppliedIndexGap { index, is_ahead: true, since: Instant::now() });
         }
     }
 }
@@ -182,12 +182,12 @@ impl Fetcher {
     ) -> Result<LocatedState, String> {
         let (mut witnesses, leader) = (self.find_witnesses(goal).await, goal.supplier);
         witnesses.stuck = self.stuck_members(&witnesses, leader, progress).await;
-        let is_common = witnesses.able_to_vouch() >= VOUCHERS_MIN;
+        let is_common = witnesses.able_to_vouch() >= COSIGNERS_MIN;
         let index_min = if is_common { goal.index_min.max(progress.index_min) } else { goal.index_min };
         let request = match is_common {
-            true if goal.is_leader => VouchRequest::CommonCopy { index_min },
-            false if !goal.is_repair => VouchRequest::OwnCopy,
-            true | false => VouchRequest::CurrentCopy { index_min },
+            true if goal.is_leader => StateRequest::CommonCopy { index_min },
+            false if !goal.is_repair => StateRequest::OwnCopy,
+            true | false => StateRequest::CurrentCopy { index_min },
         };
         let supplier = if goal.is_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
         let Some(at) = witnesses.reached.get(&leader) else {
@@ -203,7 +203,7 @@ impl Fetcher {
             }
             return Err(format!("{supplier} has not copied its state. If this persists, transfer leadership"));
         };
-        let decide = |poll: &VoucherPoll| poll.vouched().or_else(|| poll.accepted(leader, self.accepted_state?));
+        let decide = |poll: &SignaturePoll| poll.vouched().or_else(|| poll.accepted(leader, self.accepted_state?));
         let poll = self.poll_while_hashing(&witnesses, leader, index, &decide).await;
         let Some(plan) = decide(&poll) else {
             progress.note_poll(&poll, leader, index, is_common);
@@ -222,10 +222,10 @@ impl Fetcher {
         let no_copy = || format!("node {node} has not copied its state; see its log for the cause");
         progress.attempts += 1;
         let at = goal.members.address(node).ok_or_else(no_copy)?;
-        let answer = self.ask(node, at, VouchRequest::CurrentCopy { index_min }).await;
+        let answer = self.ask(node, at, StateRequest::CurrentCopy { index_min }).await;
         let index = answer.and_then(|answer| goal.usable_copy(&answer)).ok_or_else(no_copy)?;
         let reached = BTreeMap::from([(node, at.clone())]);
-        let witnesses = Witnesses { trusted: BTreeMap::new(), reached, stuck: BTreeSet::new() };
+        let witnesses = Cosigners { trusted: BTreeMap::new(), reached, stuck: BTreeSet::new() };
         let poll = self.poll_while_hashing(&witnesses, node, index, &|poll| poll.offered(node)).await;
         if !poll.hashing.is_empty() {
             (progress.attempts, progress.is_hashing) = (progress.attempts - 1, true);
@@ -237,11 +237,11 @@ impl Fetcher {
     /// Polls until there is a plan, no member is hashing, or [`HASHING_WAIT`] has passed.
     async fn poll_while_hashing(
         &self,
-        witnesses: &Witnesses,
+        witnesses: &Cosigners,
         leader: NodeId,
         index: u64,
-        decide: &(dyn Fn(&VoucherPoll) -> Option<FetchPlan> + Sync),
-    ) -> VoucherPoll {
+        decide: &(dyn Fn(&SignaturePoll) -> Option<FetchPlan> + Sync),
+    ) -> SignaturePoll {
         let (deadline, mut pause) = (Instant::now() + HASHING_WAIT, PAUSE_MIN);
         loop {
             let poll = self.poll(witnesses, leader, index).await;
@@ -256,15 +256,15 @@ impl Fetcher {
     /// Returns the members whose gap has lasted for [`GAP_WAIT`], and removes the gaps that have closed.
     async fn stuck_members(
         &self,
-        witnesses: &Witnesses,
+        witnesses: &Cosigners,
         leader: NodeId,
         progress: &mut FetchProgress,
     ) -> BTreeSet<NodeId> {
         for (node, gap) in std::mem::take(&mut progress.gaps) {
             let lagging = if gap.is_ahead { leader } else { node };
             if let Some(at) = witnesses.reached.get(&lagging)
-                && let Some(VouchAnswer::Behind) =
-                    self.ask(lagging, at, VouchRequest::Voucher { index: gap.index }).await
+                && let Some(StateResponse::Behind) =
+                    self.ask(lagging, at, StateRequest::SignedHashes { index: gap.index }).await
             {
                 progress.gaps.insert(node, gap);
             }
@@ -272,24 +272,25 @@ impl Fetcher {
         progress.gaps.iter().filter(|(_, gap)| gap.since.elapsed() >= GAP_WAIT).map(|(node, _)| *node).collect()
     }
 
-    async fn poll(&self, witnesses: &Witnesses, leader: NodeId, index: u64) -> VoucherPoll {
+    async fn poll(&self, witnesses: &Cosigners, leader: NodeId, index: u64) -> SignaturePoll {
         let asked =
             witnesses.reached.iter().filter(|(node, _)| **node == leader || witnesses.trusted.contains_key(node));
-        let ask =
-            async |(node, at): (&NodeId, &Address)| (*node, self.ask(*node, at, VouchRequest::Voucher { index }).await);
-        let mut poll = VoucherPoll::default();
+        let ask = async |(node, at): (&NodeId, &Address)| {
+            (*node, self.ask(*node, at, StateRequest::SignedHashes { index }).await)
+        };
+        let mut poll = SignaturePoll::default();
         let mut calls = Vec::new();
         for member in asked {
             calls.push(ask(member));
         }
         for (node, answer) in join_all(calls).await {
             match answer {
-                Some(VouchAnswer::Voucher(voucher)) if voucher.holds((self.cluster, node, index)) => {
+                Some(StateResponse::SignedHashes(voucher)) if voucher.holds((self.cluster, node, index)) => {
                     poll.add(node, voucher, witnesses, leader);
                 }
-                Some(VouchAnswer::Hashing) => drop(poll.hashing.insert(node)),
-                Some(VouchAnswer::Behind) => drop(poll.behind.insert(node)),
-                Some(VouchAnswer::Absent) => drop(poll.absent.insert(node)),
+                Some(StateResponse::Hashing) => drop(poll.hashing.insert(node)),
+                Some(StateResponse::Behind) => drop(poll.behind.insert(node)),
+                Some(StateResponse::Absent) => drop(poll.absent.insert(node)),
                 Some(_) | None => {}
             }
         }
@@ -297,8 +298,8 @@ impl Fetcher {
     }
 }
 
-impl VoucherPoll {
-    fn add(&mut self, node: NodeId, voucher: Voucher, witnesses: &Witnesses, leader: NodeId) {
+impl SignaturePoll {
+    fn add(&mut self, node: NodeId, voucher: SignedStateHashes, witnesses: &Cosigners, leader: NodeId) {
         let is_trusted = witnesses.trusted.get(&node).is_some_and(|key| key.is_none_or(|key| key == voucher.key));
         if node == leader {
             self.leader = Some(voucher.clone());
@@ -317,7 +318,7 @@ impl VoucherPoll {
                 voucher.hashes.get(&part).into_iter().for_each(|hash| nodes.entry(*hash).or_default().push(*node));
             }
             let most = nodes.into_iter().max_by_key(|(_, nodes)| nodes.len());
-            Some((part, most.filter(|(_, nodes)| nodes.len() >= VOUCHERS_MIN)?))
+            Some((part, most.filter(|(_, nodes)| nodes.len() >= COSIGNERS_MIN)?))
         };
         let plan: FetchPlan = StatePart::ALL.into_iter().filter_map(agreed).collect();
         let is_settled = |part: &StatePart| plan.contains_key(part) || (part.is_index() && self.hashing.is_empty());
@@ -334,7 +335,7 @@ impl VoucherPoll {
         StatePart::ALL.into_iter().map(|part| Some((part, (*hashes.get(&part)?, vec![leader])))).collect()
     }
 
-    fn obstacle(&self, witnesses: &Witnesses, goal: &FetchGoal, index: u64) -> String {
+    fn obstacle(&self, witnesses: &Cosigners, goal: &FetchGoal, index: u64) -> String {
         let (leader, origin) = match goal.is_repair {
             true => (goal.supplier, format!("after log entry {index}")),
             false => (
@@ -345,7 +346,7 @@ impl VoucherPoll {
             ),
         };
         let (vouchers, trusted) = (Vec::from_iter(self.trusted.keys()), Vec::from_iter(witnesses.trusted.keys()));
-        if vouchers.len() >= VOUCHERS_MIN && self.is_contradictory() {
+        if vouchers.len() >= COSIGNERS_MIN && self.is_contradictory() {
             return format!(
                 "nodes {vouchers:?} signed different states after log entry {index}. One of them is faulty, or its \
                  key is stolen. Start another member to determine which state is correct"
@@ -363,7 +364,7 @@ impl VoucherPoll {
             _ if !self.hashing.is_empty() => {
                 format!("nodes {:?} are still hashing their state", Vec::from_iter(&self.hashing))
             }
-            Some(hash) if witnesses.able_to_vouch() < VOUCHERS_MIN => format!(
+            Some(hash) if witnesses.able_to_vouch() < COSIGNERS_MIN => format!(
                 "two members must co-sign the state, but of the trusted members {trusted:?}, only {vouchers:?} \
                  responded. {remedy}. If no other member exists, verify the state yourself: node {leader} offers the \
                  state {hash}. Check this hash against the governors' approval or a backup, then start this node with \

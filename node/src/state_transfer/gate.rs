@@ -16,14 +16,14 @@ use seams::{CallError, Duplex, Method};
 use sequencer::StateOffer;
 use tokio::time::Instant;
 
-use super::Vouching;
-use super::messages::{GOVERNED_QUESTION, MARK, VouchAnswer};
-use crate::handshake::GREETING_TIMEOUT;
+use super::StateTransfer;
+use super::messages::{GOVERNED_QUERY, STATE_TRANSFER_PREFIX, StateResponse};
+use crate::handshake::HANDSHAKE_TIMEOUT;
 
 /// How long the result is cached if no member reports governors.
-const UNGOVERNED_FOR: Duration = Duration::from_secs(5);
+const UNGOVERNED_CACHE_DURATION: Duration = Duration::from_secs(5);
 
-impl Vouching {
+impl StateTransfer {
     /// Admits a Raft call, or defers it if it offers a state that must be co-signed first.
     pub(crate) async fn admit(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
@@ -68,7 +68,11 @@ impl Vouching {
     /// Builds the response to [`GOVERNED_QUERY`].
     pub(crate) fn answer_governed(&self) -> Bytes {
         let cluster = self.dependencies.state.identity().cluster;
-        MARK.encode(&if self.has_governors() { VouchAnswer::Governed(cluster) } else { VouchAnswer::Absent })
+        STATE_TRANSFER_PREFIX.encode(&if self.has_governors() {
+            StateResponse::Governed(cluster)
+        } else {
+            StateResponse::Absent
+        })
     }
 
     pub(super) fn has_governors(&self) -> bool {
@@ -93,7 +97,7 @@ impl Vouching {
         let asked = seams::tasks::spawn(async move {
             let mut heard = vouching.heard.lock().await;
             if let Some((_, is_governed)) =
-                heard.filter(|(at, is_governed)| *is_governed || at.elapsed() < UNGOVERNED_FOR)
+                heard.filter(|(at, is_governed)| *is_governed || at.elapsed() < UNGOVERNED_CACHE_DURATION)
             {
                 return is_governed;
             }
@@ -106,15 +110,15 @@ impl Vouching {
 
     async fn hears_of_governors(&self) -> bool {
         let question = |(node, at)| {
-            let question = Bytes::from_static(GOVERNED_QUESTION);
-            self.dependencies.transport.call_node(node, &at, Method::Status, question, GREETING_TIMEOUT)
+            let question = Bytes::from_static(GOVERNED_QUERY);
+            self.dependencies.transport.call_node(node, &at, Method::Status, question, HANDSHAKE_TIMEOUT)
         };
         let mut answers: FuturesUnordered<_> =
             self.dependencies.peers.known_addresses().into_iter().map(question).collect();
         let own = self.dependencies.state.identity().cluster;
         while let Some(answer) = answers.next().await {
-            let answer = answer.ok().and_then(|answer| MARK.decode(&answer));
-            if matches!(answer, Some(VouchAnswer::Governed(cluster)) if cluster == own) {
+            let answer = answer.ok().and_then(|answer| STATE_TRANSFER_PREFIX.decode(&answer));
+            if matches!(answer, Some(StateResponse::Governed(cluster)) if cluster == own) {
                 return true;
             }
         }

@@ -6,9 +6,9 @@ use sequencer::StateOffer;
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{PAUSE_MAX, PAUSE_MIN, REPORT_INTERVAL};
-use super::{FetchFault, FetchGoal, FetchProgress, Vouching, VouchingDependencies, lock};
+use super::{FetchFault, FetchGoal, FetchProgress, StateTransfer, StateTransferDependencies, lock};
 
-impl Vouching {
+impl StateTransfer {
     /// Fetches and installs a co-signed state whenever an offer from the leader is deferred. Never returns.
     pub(super) async fn fetch_when_offered(self: Arc<Self>) {
         let mut offers = self.deferred.subscribe();
@@ -31,7 +31,7 @@ impl Vouching {
 
     /// Makes one attempt to locate, download and install a state. The error describes the obstacle and its remedy.
     async fn attempt(&self, offer: &StateOffer, progress: &mut FetchProgress) -> Result<(), String> {
-        let VouchingDependencies { fetcher, state, sequencer, .. } = &self.dependencies;
+        let StateTransferDependencies { fetcher, state, sequencer, .. } = &self.dependencies;
         let goal = FetchGoal {
             supplier: offer.leader(),
             is_leader: true,

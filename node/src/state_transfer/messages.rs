@@ -13,18 +13,18 @@ use sequencer::NodeId;
 use state::{ChunkList, StateHashes, StatePart};
 
 use super::Fetcher;
-use crate::message_prefix::Mark;
+use crate::message_prefix::MessagePrefix;
 
-pub(crate) const MARK: Mark = Mark(b"\xffvouch\xff\x01");
+pub(crate) const STATE_TRANSFER_PREFIX: MessagePrefix = MessagePrefix(b"\xffvouch\xff\x01");
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of a chunk's bytes in one response.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// Asks whether a node's ledger has governors. The request has no envelope, because a fake leader could make an empty
 /// node's envelope invalid.
-pub const GOVERNED_QUESTION: &[u8] = b"\xffgoverned?\x01";
+pub const GOVERNED_QUERY: &[u8] = b"\xffgoverned?\x01";
 
 #[derive(Debug, Clone, Copy, BorshSerialize, BorshDeserialize)]
-pub(crate) enum VouchRequest {
+pub(crate) enum StateRequest {
     /// Requests the members' addresses, and the signed changes starting at `first_change`.
     Members {
         first_change: u64,
@@ -35,7 +35,7 @@ pub(crate) enum VouchRequest {
     },
     /// Asks the leader to export the snapshot that it offers.
     OwnCopy,
-    Voucher {
+    SignedHashes {
         index: u64,
     },
     Chunks {
@@ -55,7 +55,7 @@ pub(crate) enum VouchRequest {
 }
 
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
-pub(super) enum VouchAnswer {
+pub(super) enum StateResponse {
     /// The node's ledger, identified by this id, has governors.
     Governed(ClusterId),
     Members {
@@ -65,7 +65,7 @@ pub(super) enum VouchAnswer {
     Copy {
         index: u64,
     },
-    Voucher(Voucher),
+    SignedHashes(SignedStateHashes),
     /// The node has not applied the requested log entry yet.
     Behind,
     Hashing,
@@ -77,13 +77,13 @@ pub(super) enum VouchAnswer {
 
 /// The hashes of a member's state after one log entry, signed by that member.
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
-pub(super) struct Voucher {
+pub(super) struct SignedStateHashes {
     pub(super) hashes: StateHashes,
     pub(super) key: Party,
     signature: Signature,
 }
 
-impl Voucher {
+impl SignedStateHashes {
     pub(super) fn sign(subject: (ClusterId, NodeId, u64), hashes: StateHashes, key: &SigningKey) -> Self {
         Self { signature: key.sign(&statement(subject, &hashes)), key: key.party(), hashes }
     }
@@ -99,10 +99,10 @@ fn statement(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48
     message(b"seriatim sign vo", &tagged_hash(b"seriatim voucher", &[&canonical_bytes(&(subject, hashes))]))
 }
 
-impl VouchRequest {
+impl StateRequest {
     const fn timeout(self) -> Duration {
         match self {
-            Self::Members { .. } | Self::Voucher { .. } => crate::handshake::GREETING_TIMEOUT,
+            Self::Members { .. } | Self::SignedHashes { .. } => crate::handshake::HANDSHAKE_TIMEOUT,
             // a lost call delays the node for this long; a slower export continues, and the next call finds it
             Self::CommonCopy { .. }
             | Self::OwnCopy
@@ -115,8 +115,9 @@ impl VouchRequest {
 
 impl Fetcher {
     /// Sends a state transfer request. Returns `None` if the call fails or the response cannot be decoded.
-    pub(super) async fn ask(&self, node: NodeId, at: &Address, request: VouchRequest) -> Option<VouchAnswer> {
-        let call = self.peers.call_node(node, at, Method::Status, MARK.encode(&request), request.timeout());
-        MARK.decode(&call.await.ok()?)
+    pub(super) async fn ask(&self, node: NodeId, at: &Address, request: StateRequest) -> Option<StateResponse> {
+        let call =
+            self.peers.call_node(node, at, Method::Status, STATE_TRANSFER_PREFIX.encode(&request), request.timeout());
+        STATE_TRANSFER_PREFIX.decode(&call.await.ok()?)
     }
 }

@@ -7,70 +7,70 @@ use bytes::Bytes;
 use seams::offload;
 use seams::priority::Priority;
 use sequencer::{Applied, RaftRole};
-use state::{LedgerState, SEAL_ENTRY, SIGNED_CHANGES_MAX, StateCopy, StateFault, StatePart};
+use state::{LedgerState, SIGNED_CHANGES_MAX, SNAPSHOT_POINT_ENTRY, StateExport, StateFault, StatePart};
 use storage::StorageFault;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::messages::{MARK, PIECE_BYTES, VouchAnswer, VouchRequest, Voucher};
-use super::{Vouching, lock};
+use super::messages::{PIECE_BYTES, STATE_TRANSFER_PREFIX, SignedStateHashes, StateRequest, StateResponse};
+use super::{StateTransfer, lock};
 
 /// How long the leader waits for the commit of the entry that makes the members export their state.
-const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
+const EXPORT_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between entries that trigger a state export, each of which costs every member a flush.
-const SEAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const EXPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// State exports are removed after between one and two of these periods without a request.
-const UNUSED_FOR: Duration = Duration::from_secs(120);
+const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-impl Vouching {
+impl StateTransfer {
     /// Responds to a state transfer request from another node of this cluster.
-    pub(crate) async fn answer(self: &Arc<Self>, request: Option<VouchRequest>) -> Bytes {
-        let is_served = |request: &VouchRequest| {
+    pub(crate) async fn answer(self: &Arc<Self>, request: Option<StateRequest>) -> Bytes {
+        let is_served = |request: &StateRequest| {
             let needs_governors = matches!(
                 request,
-                VouchRequest::Members { .. } | VouchRequest::CommonCopy { .. } | VouchRequest::OwnCopy
+                StateRequest::Members { .. } | StateRequest::CommonCopy { .. } | StateRequest::OwnCopy
             );
             (self.has_governors() || !needs_governors) && !self.dependencies.integrity.has_corrupt_tables()
         };
         let Some(request) = request.filter(is_served) else {
-            return MARK.encode(&VouchAnswer::Absent);
+            return STATE_TRANSFER_PREFIX.encode(&StateResponse::Absent);
         };
         *lock(&self.asked) = Instant::now();
         let answer = match request {
-            VouchRequest::Members { first_change } => self.members(first_change).await,
-            VouchRequest::CommonCopy { index_min } => self.common_copy(index_min).await,
-            VouchRequest::OwnCopy => self.own_copy().await,
-            VouchRequest::CurrentCopy { index_min } => self.current_copy(index_min).await,
-            VouchRequest::Voucher { index } => self.voucher(index).await,
-            VouchRequest::Chunks { index, part } => {
-                Ok(self.copy_at(index).and_then(|copy| copy.chunks(part)).map(VouchAnswer::Chunks))
+            StateRequest::Members { first_change } => self.members(first_change).await,
+            StateRequest::CommonCopy { index_min } => self.common_copy(index_min).await,
+            StateRequest::OwnCopy => self.own_copy().await,
+            StateRequest::CurrentCopy { index_min } => self.current_copy(index_min).await,
+            StateRequest::SignedHashes { index } => self.voucher(index).await,
+            StateRequest::Chunks { index, part } => {
+                Ok(self.copy_at(index).and_then(|copy| copy.chunks(part)).map(StateResponse::Chunks))
             }
-            VouchRequest::Chunk { index, part, number, offset } => self.piece(index, part, number, offset).await,
+            StateRequest::Chunk { index, part, number, offset } => self.piece(index, part, number, offset).await,
         };
         let answer = answer.inspect_err(|fault| self.cannot_give(fault));
-        MARK.encode(&answer.ok().flatten().unwrap_or(VouchAnswer::Absent))
+        STATE_TRANSFER_PREFIX.encode(&answer.ok().flatten().unwrap_or(StateResponse::Absent))
     }
 
     /// Periodically removes state exports that are no longer requested. Never returns.
     pub(super) async fn drop_unused_copies(self: Arc<Self>) {
         loop {
-            sleep(UNUSED_FOR).await;
-            if lock(&self.asked).elapsed() >= UNUSED_FOR && !self.dependencies.state.copies().is_empty() {
+            sleep(EXPORT_IDLE_TIMEOUT).await;
+            if lock(&self.asked).elapsed() >= EXPORT_IDLE_TIMEOUT && !self.dependencies.state.copies().is_empty() {
                 self.with_state(LedgerState::drop_copies).await;
             }
         }
     }
 
-    async fn members(&self, first_change: u64) -> Result<Option<VouchAnswer>, StateFault> {
+    async fn members(&self, first_change: u64) -> Result<Option<StateResponse>, StateFault> {
         let members = self.dependencies.sequencer.status().members;
         let found =
             members.all().filter_map(|(node, _)| Some((node, self.dependencies.peers.address_of(node)?.to_string())));
         let addresses = found.collect();
         let changes = self.with_state(move |state| state.signed_changes(first_change, SIGNED_CHANGES_MAX)).await?;
-        Ok(Some(VouchAnswer::Members { addresses, changes }))
+        Ok(Some(StateResponse::Members { addresses, changes }))
     }
 
     /// Returns the newest export from which the log can continue, or has all members create a new export.
-    async fn common_copy(&self, index_min: u64) -> Result<Option<VouchAnswer>, StateFault> {
+    async fn common_copy(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
         let mut prepared = self.prepared.lock().await;
         let usable = || {
@@ -80,44 +80,48 @@ impl Vouching {
         self.with_state(LedgerState::await_copy).await?;
         if usable().is_none() && sequencer.status().role == RaftRole::Leader {
             if let Some(last) = *prepared {
-                sleep_until(last + SEAL_INTERVAL_MIN).await;
+                sleep_until(last + EXPORT_INTERVAL_MIN).await;
             }
             *prepared = Some(Instant::now());
-            if sequencer.propose(Bytes::from_static(SEAL_ENTRY), Instant::now() + SEAL_TIMEOUT).await.is_err() {
+            if sequencer
+                .propose(Bytes::from_static(SNAPSHOT_POINT_ENTRY), Instant::now() + EXPORT_ENTRY_TIMEOUT)
+                .await
+                .is_err()
+            {
                 // if the log cannot advance without the requesting node, the members have all stopped at the same entry
                 self.with_state(LedgerState::seal).await;
             }
             self.with_state(LedgerState::await_copy).await?;
         }
-        Ok(usable().map(|index| VouchAnswer::Copy { index }))
+        Ok(usable().map(|index| StateResponse::Copy { index }))
     }
 
-    async fn own_copy(&self) -> Result<Option<VouchAnswer>, StateFault> {
+    async fn own_copy(&self) -> Result<Option<StateResponse>, StateFault> {
         let _preparing = self.prepared.lock().await;
         let Ok(snapshot) = self.dependencies.sequencer.offered_snapshot().await else { return Ok(None) };
         let Some(index) = index_of(Some(snapshot.manifest().label().clone())) else { return Ok(None) };
         if self.copy_at(index).is_none() {
             self.with_state(move |state| state.copy_snapshot(&*snapshot)).await?;
         }
-        Ok(Some(VouchAnswer::Copy { index }))
+        Ok(Some(StateResponse::Copy { index }))
     }
 
     /// Returns an export of this node's state at `index_min` or later. An existing export is preferred, because it may
     /// be hashed already.
-    async fn current_copy(&self, index_min: u64) -> Result<Option<VouchAnswer>, StateFault> {
+    async fn current_copy(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (_preparing, state) = (self.prepared.lock().await, &self.dependencies.state);
         let newest = || state.copies().iter().filter_map(|copy| index_of(copy.position())).max();
         if newest() < Some(index_min) && index_of(state.position()) >= Some(index_min) {
             self.with_state(LedgerState::copy_current).await?;
         }
-        Ok(newest().filter(|index| *index >= index_min).map(|index| VouchAnswer::Copy { index }))
+        Ok(newest().filter(|index| *index >= index_min).map(|index| StateResponse::Copy { index }))
     }
 
-    async fn voucher(self: &Arc<Self>, index: u64) -> Result<Option<VouchAnswer>, StateFault> {
+    async fn voucher(self: &Arc<Self>, index: u64) -> Result<Option<StateResponse>, StateFault> {
         let state = &self.dependencies.state;
         let applied = index_of(state.position());
         if applied < Some(index) {
-            return Ok(Some(VouchAnswer::Behind));
+            return Ok(Some(StateResponse::Behind));
         }
         if self.copy_at(index).is_none() {
             self.with_state(LedgerState::await_copy).await?;
@@ -131,10 +135,10 @@ impl Vouching {
             if lock(&self.hashing).insert(index) {
                 drop(seams::tasks::spawn(Arc::clone(self).hash(index)));
             }
-            return Ok(Some(VouchAnswer::Hashing));
+            return Ok(Some(StateResponse::Hashing));
         };
         let subject = (state.identity().cluster, self.dependencies.sequencer.id(), index);
-        Ok(Some(VouchAnswer::Voucher(Voucher::sign(subject, hashes, &self.dependencies.key))))
+        Ok(Some(StateResponse::SignedHashes(SignedStateHashes::sign(subject, hashes, &self.dependencies.key))))
     }
 
     /// Hashes a state export in short steps, between which the threads do other work. Stops early if the export is
@@ -158,7 +162,7 @@ impl Vouching {
         part: StatePart,
         number: u64,
         offset: u64,
-    ) -> Result<Option<VouchAnswer>, StateFault> {
+    ) -> Result<Option<StateResponse>, StateFault> {
         let (Some(copy), Ok(number), Ok(offset)) =
             (self.copy_at(index), usize::try_from(number), usize::try_from(offset))
         else {
@@ -167,7 +171,7 @@ impl Vouching {
         let chunk =
             offload(&*self.dependencies.compute, move || Priority::Background.run(|| copy.chunk(part, number))).await?;
         let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(PIECE_BYTES).next());
-        Ok(piece.map(|piece| VouchAnswer::Piece(piece.to_vec())))
+        Ok(piece.map(|piece| StateResponse::Piece(piece.to_vec())))
     }
 
     /// Logs a failure to serve a peer, and stops the node if its tables are closed. Other faults are not fatal, because
@@ -179,7 +183,7 @@ impl Vouching {
         }
     }
 
-    fn copy_at(&self, index: u64) -> Option<Arc<StateCopy>> {
+    fn copy_at(&self, index: u64) -> Option<Arc<StateExport>> {
         self.dependencies.state.copies().into_iter().find(|copy| index_of(copy.position()) == Some(index))
     }
 }

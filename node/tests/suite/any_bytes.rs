@@ -10,7 +10,7 @@ use ledger::check::LedgerIdentity;
 use ledger::identifier::canonical_bytes;
 use ledger::signature::SigningKey;
 use ledger::{BundleDigest, ClusterId, Limits, LogTime, Quantity, Rejection};
-use node::gateway::{ForwardAnswer, ForwardRequest};
+use node::gateway::{ForwardRequest, ForwardResponse};
 use proptest::prelude::*;
 use prost::Message;
 use proto::{Problem, wire};
@@ -76,7 +76,7 @@ fn between_nodes() -> Vec<Vec<u8>> {
     let request = ValidateRequest { epoch: 1, bundle: Bytes::from_static(b"bundle"), uses_policies: false }.encode();
     vec![
         canonical_bytes(&ForwardRequest::Bundle(bundle)),
-        canonical_bytes(&ForwardAnswer::NotLeader(Some("n2:7".to_owned()))),
+        canonical_bytes(&ForwardResponse::NotLeader(Some("n2:7".to_owned()))),
         request.to_vec(),
         ValidateRequest::for_ledger(&identity(), &request).to_vec(),
         reply.encode().to_vec(),

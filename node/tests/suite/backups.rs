@@ -141,9 +141,9 @@ fn largest(backup: &Path) -> PathBuf {
     files.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()
 }
 
-type BackupDamage = fn(&Path);
+type BackupCorruption = fn(&Path);
 
-const DAMAGES: &[(&str, BackupDamage)] = &[
+const CORRUPTIONS: &[(&str, BackupCorruption)] = &[
     ("Incomplete", |backup| fs::remove_file(backup.join("manifest.json")).unwrap()),
     ("ManifestDamaged", |backup| {
         let path = backup.join("manifest.json");
@@ -183,7 +183,7 @@ async fn a_damaged_backup_is_refused_by_name_and_leaves_no_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let intact = directory.path().join("sound");
     write(&intact, parts(&cluster, 1).await).unwrap();
-    for (number, (name, damage)) in DAMAGES.iter().enumerate() {
+    for (number, (name, damage)) in CORRUPTIONS.iter().enumerate() {
         let damaged = directory.path().join(number.to_string());
         copy(&intact, &damaged);
         damage(&damaged);

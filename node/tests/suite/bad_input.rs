@@ -45,14 +45,14 @@ fn signed(mut body: Body, seeds: &[u8]) -> Transaction {
 }
 
 /// The ledger state from which the test cases are built, including Alice's position of 100.
-struct RowFixture {
+struct InvalidInputFixture {
     identity: LedgerIdentity,
     now: LogTime,
     position: LiveOutput,
     spent: LiveOutput,
 }
 
-impl RowFixture {
+impl InvalidInputFixture {
     async fn of(client: &Client) -> Self {
         let issued = issue(client, &key(BANK), party(ALICE), 7).await;
         commit(client, &issued).await;
@@ -288,7 +288,7 @@ fn reason(decision: &Decision) -> Option<&Rejection> {
 async fn every_bad_transaction_is_refused_by_its_number_over_grpc_and_http_and_changes_nothing() {
     let cluster = TestCluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let fixture = RowFixture::of(&cluster.client()).await;
+    let fixture = InvalidInputFixture::of(&cluster.client()).await;
     let before = outputs(&cluster).await;
     let rows = fixture.rows();
     let names: BTreeSet<&str> = rows.iter().map(|(what, ..)| *what).collect();
@@ -362,7 +362,7 @@ async fn a_group_that_no_bundle_can_hold_is_refused_at_once() {
 async fn a_replay_at_every_node_has_the_first_outcome_and_changes_nothing() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let fixture = RowFixture::of(&client).await;
+    let fixture = InvalidInputFixture::of(&client).await;
     let payment = fixture.altered(|_| ()).encode();
     let first = over_grpc(&cluster, 1, vec![payment.clone()]).await.answers.unwrap();
     assert!(reason(&first[0].decision).is_none(), "{first:?}");

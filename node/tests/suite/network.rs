@@ -9,7 +9,7 @@ use futures::FutureExt;
 use node::grpc;
 use node::network::{GrpcTransport, InternalServer};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, Transport};
-use service::connections::Connections;
+use service::connections::LimitedListener;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::transport::Server;
@@ -141,7 +141,7 @@ fn serve_on_one_thread() -> (Address, mpsc::Sender<()>) {
         runtime.block_on(async {
             let listener = TcpListener::bind(any_port()).await.unwrap();
             address_sender.send(Address::new(listener.local_addr().unwrap().to_string())).unwrap();
-            let connections = Connections::new(listener, 10, 1);
+            let connections = LimitedListener::new(listener, 10, 1);
             let routes = grpc::validator_routes(Arc::new(BlockingEcho(Mutex::new(released))));
             grpc::serve(connections, routes, std::future::pending()).await.unwrap();
         });

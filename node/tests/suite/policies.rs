@@ -22,7 +22,7 @@ use crate::support::{CLUSTER, TestCluster, asset, eventually, in_time, key};
 /// The seed of the founding key of the party whose keys most tests rotate.
 pub(crate) const ALICE: u8 = 20;
 const BOB: u8 = 30;
-const RETIRED: Decision = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
+const RETIRED_KEY_REJECTION: Decision = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
 
 fn secret(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])

@@ -1,7 +1,7 @@
 //! Evidence and attestations over gRPC and HTTP.
 
 use checker::attestation::{Findings, ProofStatistics, Versions};
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Attestation, Chunk, Finding, Replay, Statement, Verdict};
 use client::{Client, Consistency};
 use futures::StreamExt;
@@ -33,7 +33,7 @@ fn genesis() -> Replay {
 fn replayed(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Chunk>, Finding> {
     let mut all = Vec::new();
     for record in records {
-        for chunk in collect::chunks(&Testimony::of_record(record).unwrap(), replay) {
+        for chunk in collect::chunks(&BatchClaims::of_record(record).unwrap(), replay) {
             replay.accept(&chunk)?;
             all.push(chunk);
         }

@@ -223,7 +223,7 @@ async fn a_batch_is_attested_once_enough_provers_have_proved_it_from_the_same_ev
 #[derive(Clone, Copy)]
 enum ProxyFault {
     /// Falsifies the outcome in every batch that has one.
-    Lies,
+    FalsifiesOutcomes,
     /// Refuses this many attestations.
     Refuses(usize),
     /// Sends no evidence, like a node that is cut off from the others.
@@ -262,7 +262,7 @@ impl Proofs for FaultyProxy {
         if let ProxyFault::Disconnects(batches) = self.fault {
             return Ok(Response::new(evidence.take(batches).boxed()));
         }
-        let falsifies = matches!(self.fault, ProxyFault::Lies);
+        let falsifies = matches!(self.fault, ProxyFault::FalsifiesOutcomes);
         let evidence = evidence.map(move |message| {
             let message = message?;
             if !falsifies {
@@ -424,7 +424,7 @@ async fn a_node_that_lies_to_a_prover_is_named_and_the_others_evidence_is_proved
     let directory = tempfile::tempdir().unwrap();
     work(&client, 3).await;
     configure(&cluster, &[7], 0).await;
-    let liar = start_proxy(&cluster, ProxyFault::Lies).await;
+    let liar = start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await;
     let nodes = [vec![liar.clone()], addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
     let newest = attested(&client).await;
@@ -446,7 +446,7 @@ async fn a_lie_of_all_nodes_is_attested_as_refuted_and_raises_the_alarm() {
     let transaction = issue(&client, &key(1), key(2).party(), 5).await;
     let batch = commit(&client, &transaction).await;
     configure(&cluster, &[7], 0).await;
-    let prover = start(&[start_proxy(&cluster, ProxyFault::Lies).await], 7, directory.path());
+    let prover = start(&[start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await], 7, directory.path());
     for (node, _) in cluster.running() {
         let node = cluster.client_of(node);
         let (at, words) = eventually(|| async {

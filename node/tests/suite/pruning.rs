@@ -10,7 +10,7 @@ use crate::policies::{ALICE, Keys};
 use crate::support::{TestCluster, asset, commit, commit_something, eventually, in_time, issue, key};
 
 /// The minimum history retention period, in milliseconds.
-const KEPT_MS: u64 = 10_000;
+const RETENTION_MS: u64 = 10_000;
 
 async fn answer_to(cluster: &TestCluster, transaction: &SignedTransaction) -> Decision {
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
@@ -38,7 +38,7 @@ async fn kind_of_update_failure(cluster: &TestCluster, from_batch: u64) -> (Prob
 async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     let cluster = TestCluster::start(1).await;
     let mut admin = cluster.admin_stub(1).await;
-    in_time(admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(KEPT_MS) })).await.unwrap();
+    in_time(admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(RETENTION_MS) })).await.unwrap();
     let client = cluster.client();
     let retired = Keys::founding().rotate(&cluster, 21).await;
     let under_policy = retired.issue(&cluster).await.sequence;

@@ -12,17 +12,17 @@ use proto::wire::ledger_client::LedgerClient;
 use proto::{ProblemKind, wire};
 use serde_json::json;
 use test_cluster::clients::patient;
-use tls::{Authority, Issued, Role};
+use tls::{Authority, IssuedCertificate, Role};
 
 use crate::http::{get, get_text, post};
-use crate::support::{VALID, commit_something, in_time, issue, key, wait_until_ready};
+use crate::support::{CERTIFICATE_VALIDITY, commit_something, in_time, issue, key, wait_until_ready};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The burst limit, which equals the units of work that one fair queue slot charges at once.
 const BURST: usize = 64;
 
 /// A cluster of one node, which limits each client to a burst and a rate per second.
-async fn start(directory: &Path, per_second: u32, own: Option<Issued>) -> RunningNode {
+async fn start(directory: &Path, per_second: u32, own: Option<IssuedCertificate>) -> RunningNode {
     let own_files = own.as_ref().and_then(|issued| issued.files.own.clone());
     let settings = NodeSettings {
         data_dir: Some(directory.join("data")),
@@ -90,10 +90,11 @@ async fn a_client_above_its_rate_is_refused_with_a_retry_time() {
 async fn each_certificate_subject_has_its_own_allowance() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::make(directory.path()).unwrap();
-    let own = authority.issue(Role::Node(1), &[], VALID, directory.path(), "node-1").unwrap();
+    let own = authority.issue(Role::Node(1), &[], CERTIFICATE_VALIDITY, directory.path(), "node-1").unwrap();
     let node = start(directory.path(), 1, Some(own)).await;
     let desk = |subject: &str, file: &str| {
-        let issued = authority.issue_to(subject, Role::Client, &[], VALID, directory.path(), file).unwrap();
+        let issued =
+            authority.issue_to(subject, Role::Client, &[], CERTIFICATE_VALIDITY, directory.path(), file).unwrap();
         access(&node, Some(TlsIdentity::calling(issued.files).unwrap()))
     };
     assert_eq!(flood(&desk("desk 1", "desk-1"), BURST).await.0, BURST);

@@ -11,11 +11,11 @@ use seams::{Method, Service, Transport};
 
 use crate::support::{TestCluster, eventually};
 
-const MARK: &[u8] = b"\xffpaths\xff\x01";
+const CONNECTIVITY_PREFIX: &[u8] = b"\xffpaths\xff\x01";
 
 fn relay_request(to: u64, method: Method) -> Bytes {
     let body = ForwardRequest::Configure(ConfigurationChange::AddValidators(Vec::new())).encode().to_vec();
-    [MARK, &canonical_bytes(&(1_u8, to, method.number(), u64::MAX, body))].concat().into()
+    [CONNECTIVITY_PREFIX, &canonical_bytes(&(1_u8, to, method.number(), u64::MAX, body))].concat().into()
 }
 
 /// Node 1 asks node 2 to relay a call.
@@ -23,7 +23,7 @@ async fn relay(cluster: &TestCluster, to: u64, method: Method) -> Result<Vec<u8>
     let (peers, at) = (cluster.node(1).replica().peers(), cluster.address(2));
     let call = || peers.call_node(2, &at, Method::Status, relay_request(to, method), Duration::from_secs(30));
     let response = eventually(|| async { call().await.ok() }).await;
-    BorshDeserialize::try_from_slice(response.strip_prefix(MARK).unwrap()).unwrap()
+    BorshDeserialize::try_from_slice(response.strip_prefix(CONNECTIVITY_PREFIX).unwrap()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

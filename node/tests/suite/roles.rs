@@ -14,15 +14,15 @@ use proto::wire::admin_client::AdminClient;
 use proto::wire::ledger_client::LedgerClient;
 use proto::{Problem, ProblemKind, wire};
 use seams::{Address, BoxFuture, CallError, Duplex, Method, Service, Transport};
-use service::connections::Connections;
+use service::connections::LimitedListener;
 use tls::{ApplicationProtocol, Authority, Role};
 use tokio::net::TcpListener;
 
-use crate::support::{CLUSTER, TestCluster, VALID, commit_something, eventually, in_time};
+use crate::support::{CERTIFICATE_VALIDITY, CLUSTER, TestCluster, commit_something, eventually, in_time};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every kind of caller except nodes.
-const OTHERS: [Option<Role>; 5] =
+const NON_NODE_ROLES: [Option<Role>; 5] =
     [None, Some(Role::Client), Some(Role::Operator), Some(Role::Prover), Some(Role::Validator)];
 
 fn transport(cluster: &TestCluster, role: Option<Role>) -> GrpcTransport {
@@ -70,14 +70,14 @@ async fn only_nodes_may_call_the_methods_between_nodes() {
     let address = cluster.address(1);
     let between_nodes = Method::ALL.iter().filter(|method| **method != Method::AnnounceValidator);
     for method in between_nodes {
-        for role in OTHERS {
+        for role in NON_NODE_ROLES {
             let answer = transport(&cluster, role).call(&address, *method, Bytes::new(), TIMEOUT).await;
             assert_eq!(code(&answer), Some(expected(role).code()), "{role:?} {method:?}: {answer:?}");
         }
         let answer = transport(&cluster, Some(Role::Node(2))).call(&address, *method, Bytes::new(), TIMEOUT).await;
         assert_ne!(code(&answer), Some(ProblemKind::Forbidden.code()), "{method:?}: {answer:?}");
     }
-    for role in OTHERS {
+    for role in NON_NODE_ROLES {
         let Duplex { outgoing, mut incoming } =
             transport(&cluster, role).open(&address, Method::RaftAppend).await.unwrap();
         outgoing.send(Bytes::new()).await.unwrap();
@@ -126,11 +126,12 @@ impl Service for AcceptingService {
 /// Starts an internal gRPC server with a certificate for `role`, and returns its address.
 async fn process(authority: &Authority, role: Role) -> Address {
     let directory = authority.certificate().parent().unwrap().join("processes");
-    let issued = authority.issue(role, &[], VALID, &directory, &role.uri().replace(['/', ':'], "-")).unwrap();
+    let issued =
+        authority.issue(role, &[], CERTIFICATE_VALIDITY, &directory, &role.uri().replace(['/', ':'], "-")).unwrap();
     let identity = TlsIdentity::serving(issued.files, role).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(listener.local_addr().unwrap().to_string());
-    let connections = Connections::new(listener, 64, 0).secured(Some(identity), ApplicationProtocol::Grpc);
+    let connections = LimitedListener::new(listener, 64, 0).secured(Some(identity), ApplicationProtocol::Grpc);
     tokio::spawn(serve(connections, validator_routes(Arc::new(AcceptingService)), std::future::pending()));
     address
 }
@@ -139,7 +140,7 @@ async fn process(authority: &Authority, role: Role) -> Address {
 async fn a_node_accepts_answers_only_from_the_role_that_serves_a_method() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::make(directory.path()).unwrap();
-    let own = authority.issue(Role::Node(1), &[], VALID, directory.path(), "node-1").unwrap();
+    let own = authority.issue(Role::Node(1), &[], CERTIFICATE_VALIDITY, directory.path(), "node-1").unwrap();
     let channels = Channels::secured(Some(TlsIdentity::calling(own.files).unwrap()));
     let transport = GrpcTransport::new(channels);
     let ask = |to: Address, method| transport.call(&to, method, Bytes::from_static(b"x"), TIMEOUT);
@@ -196,7 +197,7 @@ async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() 
     })
     .await;
     let address = Address::new(validator.ready().grpc.to_string());
-    for role in OTHERS {
+    for role in NON_NODE_ROLES {
         let answer = transport(&cluster, role).call(&address, Method::Validate, Bytes::new(), TIMEOUT).await;
         assert_eq!(code(&answer), Some(expected(role).code()), "{role:?}: {answer:?}");
         let announced =

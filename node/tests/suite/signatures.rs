@@ -38,16 +38,16 @@ fn spoiling(transaction: &SignedTransaction) -> impl Fn(&mut BatchRecord) + Send
 
 /// An entropy source of all zeros, which makes a client try its first node first.
 #[derive(Debug)]
-struct Zeros;
+struct ZeroEntropy;
 
-impl seams::Entropy for Zeros {
+impl seams::Entropy for ZeroEntropy {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(0);
     }
 }
 
 pub(crate) fn client_of(nodes: &[String]) -> Client {
-    Client::builder().entropy(std::sync::Arc::new(Zeros)).endpoints(nodes).connect().unwrap()
+    Client::builder().entropy(std::sync::Arc::new(ZeroEntropy)).endpoints(nodes).connect().unwrap()
 }
 
 pub(crate) async fn audit(cluster: &TestCluster, nodes: &[String], provers: &[u8]) -> Result<AuditReport, AuditFault> {

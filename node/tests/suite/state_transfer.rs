@@ -154,7 +154,7 @@ fn replacing(value: &[u8], old: Party) -> Vec<u8> {
 }
 
 const OTHER_OWNER: Forgery = (Table::Live, b"", |value| Some(replacing(value, key(2).party())));
-const FORGOTTEN_TRANSACTIONS: Forgery = (Table::Transactions, b"", |_| None);
+const DELETED_TRANSACTIONS: Forgery = (Table::Transactions, b"", |_| None);
 /// Lowers the number of required governor signatures, which is stored after the 16-byte incarnation, to one.
 const ONE_GOVERNOR: Forgery = (Table::Meta, b"governance", |value| Some([&value[..16], &[1], &value[17..]].concat()));
 const NO_GOVERNORS: Forgery = (Table::Meta, b"governance", |_| None);
@@ -189,7 +189,7 @@ async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running() {
 #[ignore = "long"]
 async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running_in_full() {
     for (forgery, words) in [
-        (FORGOTTEN_TRANSACTIONS, "signed different states"),
+        (DELETED_TRANSACTIONS, "signed different states"),
         (ONE_GOVERNOR, "signed different states"),
         (NO_GOVERNORS, "does not report a ledger with governors"),
     ] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use checker::commands::{self, Held};
+use checker::commands::{self, HeldPosition};
 use checker::{Chunk, Entry, Touched, rules};
 use ledger::{
     AssetType, AtomicGroupId, Command, Contract, Input, Intent, Limits, LogTime, Movements, OutputId, RecordedOutcome,
@@ -113,18 +113,20 @@ pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entr
     };
     let in_order = all.iter().filter(|member| present.contains(member)).eq(&present);
     let first_missing = all.iter().position(|member| !present.contains(member)).filter(|_| in_order);
-    first_missing.and_then(|index| u16::try_from(index).ok()).map_or(Completeness::Broken, Completeness::Barred)
+    first_missing
+        .and_then(|index| u16::try_from(index).ok())
+        .map_or(Completeness::Broken, Completeness::PartlySequenced)
 }
 
 /// Whether a command would select the chosen outputs if its payers had no others.
 fn selects<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
     let held = |touched: &Touched| match touched.contract {
         Contract::Position(position) if position.quantity.is_positive() => {
-            Some((touched.id, Held { id: touched.id, origin: touched.origin, position }))
+            Some((touched.id, HeldPosition { id: touched.id, origin: touched.origin, position }))
         }
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     };
-    let held: BTreeMap<OutputId, Held> = inputs.filter_map(held).collect();
+    let held: BTreeMap<OutputId, HeldPosition> = inputs.filter_map(held).collect();
     let next = |owner: &(ledger::Party, AssetType), after: Option<OutputId>| {
         let mut later = held.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, held)| held);
         later.find(|held| (held.position.owner, held.position.asset) == *owner).copied()

@@ -5,17 +5,17 @@ use std::collections::HashSet;
 use checker::Fate;
 use ledger::{Sequence, TransactionId};
 
-use super::{ClaimedResult, Instance, Subject, Visit};
+use super::{ClaimedResult, Instance, InstanceVisitor, Subject};
 use crate::index::{BatchIndex, MentionKind, ObjectName};
 use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, number_in};
-use crate::pattern::{Claim, Pattern, Role};
+use crate::pattern::{ClaimedExecution, Pattern, Role};
 
 /// The state of terms that have not settled, and of a note that was not committed.
-const OPEN: Fate = Fate::Live { created_at: Sequence::new(0) };
+const UNUSED_KEY_STATE: Fate = Fate::Live { created_at: Sequence::new(0) };
 
 /// Visits the history of each object.
-pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: Visit<'_>) {
-    let (mut events, mut writers, mut ids) = (Vec::new(), Writers(Vec::new()), None);
+pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: InstanceVisitor<'_>) {
+    let (mut events, mut writers, mut ids) = (Vec::new(), StateNumbering(Vec::new()), None);
     for (object, indexed) in index.objects.iter().enumerate() {
         events.clear();
         writers.0.clear();
@@ -36,10 +36,11 @@ pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult]
                         role,
                         claim,
                         commits: entry.outcome.is_committed(),
-                        continues: previous_unit.replace(indexed.unit) == Some(indexed.unit) && claim != Claim::Skipped,
+                        continues: previous_unit.replace(indexed.unit) == Some(indexed.unit)
+                            && claim != ClaimedExecution::Skipped,
                         rank,
                         cited: claimed.winner_of(position).map_or(0, |by| writers.rename(&Fate::Spent { by })),
-                        writer: match (claim == Claim::Passes && role.writes(), role == Role::Created) {
+                        writer: match (claim == ClaimedExecution::Passes && role.writes(), role == Role::Created) {
                             (true, true) => writers.rename(&Fate::Live { created_at: entry.sequence }),
                             (true, false) => writers.rename(&Fate::Spent { by: entry.id() }).abs(),
                             (false, _) => 0,
@@ -70,13 +71,15 @@ fn prior_state_of_key(
         MentionKind::Listed(_) => None,
     });
     let all_ids = || index.transactions.iter().map(|transaction| transaction.entry.id()).collect();
-    winners.find(|winner| !ids.get_or_insert_with(all_ids).contains(winner)).map_or(OPEN, |by| Fate::Spent { by })
+    winners
+        .find(|winner| !ids.get_or_insert_with(all_ids).contains(winner))
+        .map_or(UNUSED_KEY_STATE, |by| Fate::Spent { by })
 }
 
 /// Assigns small numbers to the distinct states that one object's history mentions.
-struct Writers(Vec<Fate>);
+struct StateNumbering(Vec<Fate>);
 
-impl Writers {
+impl StateNumbering {
     fn rename(&mut self, state: &Fate) -> StateNumber {
         match state {
             Fate::Absent => 0,

@@ -14,14 +14,14 @@ use ledger::policy::{
     RecoveryClock, SignedPolicyChange,
 };
 
-use super::{Instance, Subject, Visit};
+use super::{Instance, InstanceVisitor, Subject};
 use crate::pattern::Pattern;
 use crate::pattern::policies::{
     KeyClass, PolicyAccess, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern, WINDOW_ACCESSES_MAX,
 };
 
 /// Visits each policy instance. Fails if the evidence omits a party, or lists a state that no change wrote.
-pub(super) fn for_each_instance(chunks: &[&Chunk], visit: Visit<'_>) -> Result<(), Finding> {
+pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -> Result<(), Finding> {
     let incomplete = |entry: &Entry| {
         let counterexample = Counterexample::new(Invariant::Completeness, "the evidence omits a signing policy");
         Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
@@ -74,7 +74,7 @@ struct PolicyTimeline<'a> {
 }
 
 impl PolicyTimeline<'_> {
-    fn authorize(&mut self, position: usize, authorization: &Authorization, visit: Visit<'_>) {
+    fn authorize(&mut self, position: usize, authorization: &Authorization, visit: InstanceVisitor<'_>) {
         let observed = match authorization {
             Authorization::FoundingKey(_) => None,
             Authorization::Policy { id, signatures } => {
@@ -90,7 +90,7 @@ impl PolicyTimeline<'_> {
         chunk: &Chunk,
         (position, entry): (usize, &Entry),
         SignedPolicyChange { change, signatures, .. }: &SignedPolicyChange,
-        visit: Visit<'_>,
+        visit: InstanceVisitor<'_>,
     ) -> Result<(), Finding> {
         let (purpose, attempt) = match change.action {
             PolicyAction::Set(_) => (SigningPurpose::Set, 0),
@@ -116,7 +116,7 @@ impl PolicyTimeline<'_> {
         Ok(())
     }
 
-    fn access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: Visit<'_>) {
+    fn access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: InstanceVisitor<'_>) {
         if access.written.is_some() || self.window.last().is_none_or(|(_, last)| *last != access) {
             self.window.push((position, access));
         }
@@ -125,7 +125,7 @@ impl PolicyTimeline<'_> {
         }
     }
 
-    fn close_window(&mut self, visit: Visit<'_>) {
+    fn close_window(&mut self, visit: InstanceVisitor<'_>) {
         if self.window.is_empty() {
             return;
         }

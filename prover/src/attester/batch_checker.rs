@@ -13,9 +13,9 @@ use crate::prove::combine;
 use crate::{Prover, ProverSettings};
 use checker::archive::Archive;
 use checker::attestation::ProofStatistics;
-use checker::collect::{Collected, Testimony, TestimonyFault};
+use checker::collect::{BatchClaims, Collected, TestimonyFault};
 use checker::frontier::Standing;
-use checker::signatures::{Screened, screen};
+use checker::signatures::{PrecheckedBatch, screen};
 use checker::{Chunk, Frontier, Replay, Verdict};
 use flaws::{Flaw, is_planted};
 use futures::executor::block_on;
@@ -37,34 +37,34 @@ const JOBS_MAX: usize = 8;
 const JOBS_AHEAD: usize = 2;
 /// The minimum number of transactions whose signatures a worker verifies together, if the job has that many. Smaller
 /// sets cost more per signature.
-const SCREENED_TOGETHER: usize = 512;
+const VERIFICATION_TRANSACTIONS_MIN: usize = 512;
 /// The minimum number of transactions between size-triggered checkpoints. A checkpoint is due after as many
 /// transactions as the replay holds, so all checkpoints together write at most twice as much as the last one.
-const COPY_TRANSACTIONS_MIN: u64 = 1_000_000;
+const CHECKPOINT_TRANSACTIONS_MIN: u64 = 1_000_000;
 /// The number of checkpoints to take within the retained history of a ledger that prunes, because no prover can resume
 /// from a checkpoint that is older than that history. A checkpoint is due when the last one is older than a third of
 /// the retained history. The rule also applies before the first pruning: the first checkpoint includes batches that are
 /// not attested yet, and a prover that must restart from its last attestation needs an older checkpoint.
-const COPIES_PER_HISTORY: u64 = 3;
+const CHECKPOINTS_PER_RETENTION_PERIOD: u64 = 3;
 /// The maximum number of checkpoints after the last attested batch. None of them can be deleted, because an attestation
 /// may end at any batch.
 const CHECKPOINTS_AHEAD_MAX: usize = 8;
 
 /// A job for the batch checker thread.
 #[derive(Debug)]
-pub(crate) enum JudgeRequest {
+pub(crate) enum CheckRequest {
     /// Moves the replay to batch `at_most` or earlier, unless the verdicts of all batches since `at_most` are still
     /// cached. With `from_scratch`, cached verdicts are ignored, and a checkpoint that is closer to `at_most` replaces
     /// the replay. All later replies go to `reply_to`.
-    Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<JudgeReply> },
+    Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
     /// Processes batches in order. `bytes` is their total size. Batches up to `attested_batch` are already attested,
     /// and are only replayed.
-    Follow { batches: Vec<BatchRecord>, bytes: usize, attested: u64 },
+    ProcessBatches { batches: Vec<BatchRecord>, bytes: usize, attested: u64 },
 }
 
 /// A response from the batch checker thread.
 #[derive(Debug)]
-pub(crate) enum JudgeReply {
+pub(crate) enum CheckReply {
     /// The replay is ready to continue.
     Restored {
         /// The frontier from which the replay continues.
@@ -72,7 +72,7 @@ pub(crate) enum JudgeReply {
         /// The frontiers of the checkpoint that the replay resumes from and of any later checkpoints on disk.
         found: Vec<Frontier>,
         /// The cached results of the batches after `at_most`, up to `start`.
-        since: Vec<Judged>,
+        since: Vec<CheckedBatch>,
         /// The reason why the batch that ends at `start` cannot be attested yet. If set, that batch is omitted from
         /// `unattested`.
         held: Option<String>,
@@ -80,33 +80,33 @@ pub(crate) enum JudgeReply {
     /// The replay could not be restored, or its archive failed.
     Failed(String),
     /// The results for a job's batches, up to the first batch that the replay rejects. `bytes` is the size of the job.
-    Followed { followed: Vec<BatchJudgement>, bytes: usize },
+    Processed { followed: Vec<BatchVerdict>, bytes: usize },
 }
 
 /// The result for one batch.
 #[derive(Debug)]
-pub(crate) enum BatchJudgement {
+pub(crate) enum BatchVerdict {
     /// An already attested batch was replayed. An error means that the record differs from the attested batch.
     Replayed(Result<Frontier, (Verdict, Box<BatchRecord>)>),
     /// A new batch was checked and has a verdict.
-    Judged(Box<Judged>),
+    CheckedBatch(Box<CheckedBatch>),
     /// The batch was checked, but cannot be attested yet for the given reason. The next restore retries.
-    Held(String),
+    Deferred(String),
 }
 
-impl BatchJudgement {
+impl BatchVerdict {
     const fn advanced(&self) -> bool {
         match self {
             Self::Replayed(replayed) => replayed.is_ok(),
-            Self::Judged(judged) => judged.refused.is_none(),
-            Self::Held(_) => true,
+            Self::CheckedBatch(judged) => judged.refused.is_none(),
+            Self::Deferred(_) => true,
         }
     }
 }
 
 /// The result of checking one batch: its verdict, and the data needed to attest it.
 #[derive(Debug, Clone)]
-pub(crate) struct Judged {
+pub(crate) struct CheckedBatch {
     pub(crate) head: Head,
     pub(crate) before: Frontier,
     pub(crate) after: Frontier,
@@ -120,7 +120,7 @@ pub(crate) struct Judged {
 }
 
 /// Consecutive batch records, each with its decoded claims and the result of signature verification.
-type ScreenedBatches = Vec<(BatchRecord, Result<Screened, TestimonyFault>)>;
+type PrecheckedBatches = Vec<(BatchRecord, Result<PrecheckedBatch, TestimonyFault>)>;
 
 /// A worker's results for the chunks of a batch.
 struct DecomposedBatch {
@@ -129,7 +129,7 @@ struct DecomposedBatch {
     decomposition: Decomposition,
 }
 
-struct Judge {
+struct BatchChecker {
     prover: Prover,
     settings: ProverSettings,
     workers: Workers,
@@ -144,7 +144,7 @@ struct Judge {
     refused: bool,
     /// The results of the batches checked since the last known attestation, cached so that a new session need not check
     /// them again.
-    unattested: VecDeque<Judged>,
+    unattested: VecDeque<CheckedBatch>,
     transactions_since_copy: u64,
     /// The batch at which the last checkpoint was due.
     copied_batch: u64,
@@ -166,7 +166,7 @@ pub(crate) fn start(
     dependencies: &AttesterDependencies,
     files: ProverDirectory,
     shared: Arc<ProverState>,
-) -> io::Result<mpsc::Sender<JudgeRequest>> {
+) -> io::Result<mpsc::Sender<CheckRequest>> {
     let (jobs, requests) = mpsc::channel(JOBS_MAX);
     let settings = options.proving;
     let (entropy, timed) = (Arc::clone(&dependencies.entropy), !dependencies.judged_at_once);
@@ -174,7 +174,7 @@ pub(crate) fn start(
     let workers = Workers::start(options.workers)?;
     let flaw = [Flaw::NeededCheckpointDeleted, Flaw::AttestedWithoutCheckpoint].into_iter().find(|it| is_planted(*it));
     let work = move |requests| {
-        let judge = Judge {
+        let judge = BatchChecker {
             prover: Prover::new(settings),
             settings,
             workers,
@@ -209,23 +209,23 @@ pub(crate) fn start(
 
 /// Forwards jobs to the checker thread and blocks until each is done. Used by simulations.
 struct BlockingRelay {
-    jobs: Option<mpsc::Sender<JudgeRequest>>,
+    jobs: Option<mpsc::Sender<CheckRequest>>,
     /// A channel that carries no messages, and closes when the checker thread exits.
     end: std_mpsc::Receiver<()>,
 }
 
 impl BlockingRelay {
-    async fn run(self, mut requests: mpsc::Receiver<JudgeRequest>) {
+    async fn run(self, mut requests: mpsc::Receiver<CheckRequest>) {
         let Some(jobs) = &self.jobs else { return };
         let mut channels = None;
         while let Some(job) = requests.recv().await {
             let job = match job {
-                JudgeRequest::Restore { at_most, from_scratch, reply_to } => {
+                CheckRequest::Restore { at_most, from_scratch, reply_to } => {
                     let (sender, replies) = mpsc::channel(1);
                     channels = Some((reply_to, replies));
-                    JudgeRequest::Restore { at_most, from_scratch, reply_to: sender }
+                    CheckRequest::Restore { at_most, from_scratch, reply_to: sender }
                 }
-                follow @ JudgeRequest::Follow { .. } => follow,
+                follow @ CheckRequest::ProcessBatches { .. } => follow,
             };
             let Some((reply_to, replies)) = &mut channels else { return };
             let done = async {
@@ -248,27 +248,27 @@ impl Drop for BlockingRelay {
     }
 }
 
-impl Judge {
-    fn work(mut self, mut jobs: mpsc::Receiver<JudgeRequest>) {
-        let mut replies: Option<mpsc::Sender<JudgeReply>> = None;
+impl BatchChecker {
+    fn work(mut self, mut jobs: mpsc::Receiver<CheckRequest>) {
+        let mut replies: Option<mpsc::Sender<CheckReply>> = None;
         let mut begun = VecDeque::new();
         while let Some((job, screened)) = begun.pop_front().or_else(|| Some(self.begin(jobs.blocking_recv()?))) {
             let waiting = std::iter::from_fn(|| jobs.try_recv().ok()).take(JOBS_AHEAD - begun.len());
             begun.extend(waiting.map(|job| self.begin(job)));
             let reply = match job {
-                JudgeRequest::Restore { at_most, from_scratch, reply_to } => {
+                CheckRequest::Restore { at_most, from_scratch, reply_to } => {
                     replies = Some(reply_to);
                     self.refused = false;
                     self.restore(at_most, from_scratch)
                 }
-                JudgeRequest::Follow { bytes, attested, .. } => {
+                CheckRequest::ProcessBatches { bytes, attested, .. } => {
                     let followed = self.follow(screened, attested);
                     // A local disk failure is no evidence against the ledger, so the verdicts are discarded.
                     match self.replay.as_ref().and_then(Replay::archive_fault) {
                         Some(fault) => {
-                            JudgeReply::Failed(format!("{fault}. Check the prover's disk, and start it again"))
+                            CheckReply::Failed(format!("{fault}. Check the prover's disk, and start it again"))
                         }
-                        None => JudgeReply::Followed { followed, bytes },
+                        None => CheckReply::Processed { followed, bytes },
                     }
                 }
             };
@@ -287,14 +287,14 @@ impl Judge {
     }
 
     /// Takes the batches out of a job, and hands them to the workers.
-    fn begin(&self, mut job: JudgeRequest) -> (JudgeRequest, Vec<PendingWork<ScreenedBatches>>) {
+    fn begin(&self, mut job: CheckRequest) -> (CheckRequest, Vec<PendingWork<PrecheckedBatches>>) {
         let mut screened = Vec::new();
-        if let JudgeRequest::Follow { batches, attested, .. } = &mut job {
+        if let CheckRequest::ProcessBatches { batches, attested, .. } = &mut job {
             while !batches.is_empty() {
                 let (attested, mut transactions) = (*attested, 0);
                 let last = batches.iter().position(|record| {
                     transactions += record.records.len();
-                    transactions >= SCREENED_TOGETHER
+                    transactions >= VERIFICATION_TRANSACTIONS_MIN
                 });
                 let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
                 let archive = self.replay.as_ref().and_then(Replay::shared_archive);
@@ -304,7 +304,7 @@ impl Judge {
         (job, screened)
     }
 
-    fn restore(&mut self, at_most: u64, from_scratch: bool) -> JudgeReply {
+    fn restore(&mut self, at_most: u64, from_scratch: bool) -> CheckReply {
         self.forget_attested(at_most);
         let known = !from_scratch && self.unattested.front().is_some_and(|first| first.before.batch == at_most);
         // If the directory cannot be read, `load_checkpoint` reports the error.
@@ -318,11 +318,11 @@ impl Judge {
             self.unattested.clear();
             found = match self.read_copies(at_most) {
                 Ok(found) => found,
-                Err(fault) => return JudgeReply::Failed(format!("the prover's directory cannot be read: {fault}")),
+                Err(fault) => return CheckReply::Failed(format!("the prover's directory cannot be read: {fault}")),
             };
         }
         self.checkpoint_before_gap();
-        let mut since: Vec<Judged> = self.unattested.iter().cloned().collect();
+        let mut since: Vec<CheckedBatch> = self.unattested.iter().cloned().collect();
         let mut held = None;
         if !since.is_empty() {
             self.attested = at_most;
@@ -333,8 +333,8 @@ impl Judge {
             since.pop();
         }
         self.replay.as_ref().map_or_else(
-            || JudgeReply::Failed("there is no replay".to_owned()),
-            |it| JudgeReply::Restored { start: *it.frontier(), found, since, held },
+            || CheckReply::Failed("there is no replay".to_owned()),
+            |it| CheckReply::Restored { start: *it.frontier(), found, since, held },
         )
     }
 
@@ -358,7 +358,7 @@ impl Judge {
         Ok(found)
     }
 
-    fn follow(&mut self, screened: Vec<PendingWork<ScreenedBatches>>, attested: u64) -> Vec<BatchJudgement> {
+    fn follow(&mut self, screened: Vec<PendingWork<PrecheckedBatches>>, attested: u64) -> Vec<BatchVerdict> {
         if self.refused {
             return Vec::new();
         }
@@ -368,10 +368,10 @@ impl Judge {
         for (record, screened) in screened.into_iter().flat_map(PendingWork::wait) {
             let (judgement, solving) = Stage::Apply.measure(|| {
                 if record.head.batch <= attested {
-                    return (BatchJudgement::Replayed(self.replay(Box::new(record), screened)), None);
+                    return (BatchVerdict::Replayed(self.replay(Box::new(record), screened)), None);
                 }
                 let (judged, solving) = self.judge(Box::new(record), screened);
-                (BatchJudgement::Judged(Box::new(judged)), solving)
+                (BatchVerdict::CheckedBatch(Box::new(judged)), solving)
             });
             if judgement.advanced() {
                 held = self.ensure_resumable().err();
@@ -383,17 +383,17 @@ impl Judge {
             }
         }
         for (judgement, solving) in &mut followed {
-            let BatchJudgement::Judged(judged) = judgement else { continue };
+            let BatchVerdict::CheckedBatch(judged) = judgement else { continue };
             if let Some(solved) = solving.take().map(PendingWork::wait) {
                 Stage::Proving.measure(|| self.conclude(judged, solved));
             }
             self.count(judged);
             if judged.refused.is_none() {
-                self.unattested.push_back(Judged::clone(judged));
+                self.unattested.push_back(CheckedBatch::clone(judged));
             }
         }
         if let Some((why, (last, _))) = held.zip(followed.last_mut()) {
-            *last = BatchJudgement::Held(why);
+            *last = BatchVerdict::Deferred(why);
         }
         followed.into_iter().map(|(judgement, _)| judgement).collect()
     }
@@ -401,7 +401,7 @@ impl Judge {
     fn replay(
         &mut self,
         record: Box<BatchRecord>,
-        screened: Result<Screened, TestimonyFault>,
+        screened: Result<PrecheckedBatch, TestimonyFault>,
     ) -> Result<Frontier, (Verdict, Box<BatchRecord>)> {
         let Some(replay) = self.replay.as_mut() else {
             return Err((Verdict::Inconclusive("there is no replay".to_owned()), record));
@@ -425,10 +425,10 @@ impl Judge {
     fn judge(
         &mut self,
         record: Box<BatchRecord>,
-        screened: Result<Screened, TestimonyFault>,
-    ) -> (Judged, Option<PendingWork<DecomposedBatch>>) {
+        screened: Result<PrecheckedBatch, TestimonyFault>,
+    ) -> (CheckedBatch, Option<PendingWork<DecomposedBatch>>) {
         let before = self.replay.as_ref().map_or_else(Frontier::genesis, |replay| *replay.frontier());
-        let mut judged = Judged {
+        let mut judged = CheckedBatch {
             head: record.head,
             before,
             after: before,
@@ -438,7 +438,7 @@ impl Judge {
             patterns: BTreeSet::new(),
             refused: None,
         };
-        let refused = |judged: Judged, record| (Judged { refused: Some(record), ..judged }, None);
+        let refused = |judged: CheckedBatch, record| (CheckedBatch { refused: Some(record), ..judged }, None);
         let Some(replay) = self.replay.as_mut() else { return refused(judged, record) };
         let chunks = match screened {
             Ok(screened) => screened.collected(replay),
@@ -468,7 +468,7 @@ impl Judge {
     }
 
     /// Adds the solver's findings to those of the replay, whose verdict takes precedence.
-    fn conclude(&mut self, judged: &mut Judged, batch: DecomposedBatch) {
+    fn conclude(&mut self, judged: &mut CheckedBatch, batch: DecomposedBatch) {
         let chunks: Vec<&Chunk> = batch.chunks.iter().map(Collected::chunk).collect();
         let report = self.prover.solve_decomposed(&chunks, &batch.decomposition);
         judged.statistics.add(&report.statistics);
@@ -482,7 +482,7 @@ impl Judge {
         self.workers.solve(|| drop(batch));
     }
 
-    fn count(&self, judged: &Judged) {
+    fn count(&self, judged: &CheckedBatch) {
         self.shared.update(|metrics| {
             metrics.judged_batch = judged.head.batch;
             match &judged.verdict {
@@ -502,7 +502,7 @@ impl Judge {
         let retained = replay.first_kept_batch()..record.head.batch;
         // A checkpoint is smallest right after history has moved to the archive.
         if std::mem::replace(&mut self.copied_moves, replay.archive_moves()) != replay.archive_moves()
-            || self.transactions_since_copy >= held.max(COPY_TRANSACTIONS_MIN)
+            || self.transactions_since_copy >= held.max(CHECKPOINT_TRANSACTIONS_MIN)
             || is_stale(self.copied_batch, &retained, replay.forgets())
             || nears_pruning(self.copied_at, record.head.log_time, replay.keep_history_ms())
         {
@@ -622,13 +622,13 @@ impl Judge {
 }
 
 /// Verifies the signatures of all batches together, except the batches up to `attested_batch`, which are only replayed.
-fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Archive>) -> ScreenedBatches {
+fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Archive>) -> PrecheckedBatches {
     let mut new = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
     let with_result = |record: BatchRecord| {
         let screened = if record.head.batch > attested {
             new.next().expect("every new batch was prechecked")
         } else {
-            Testimony::of_record(&record).map(Screened::judged_before)
+            BatchClaims::of_record(&record).map(PrecheckedBatch::judged_before)
         };
         if let (Some(archive), Ok(screened)) = (archive, &screened) {
             archive.prefetch(&screened.archive_keys());
@@ -642,13 +642,14 @@ fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Arc
 /// Always false if the ledger has not pruned and is not configured to.
 const fn is_stale(copied_batch: u64, retained: &Range<u64>, forgets: bool) -> bool {
     let age = retained.end.saturating_sub(copied_batch);
-    (forgets || retained.start > 1) && age > retained.end.saturating_sub(retained.start) / COPIES_PER_HISTORY
+    (forgets || retained.start > 1)
+        && age > retained.end.saturating_sub(retained.start) / CHECKPOINTS_PER_RETENTION_PERIOD
 }
 
 /// Whether a checkpoint has used up its share of the retention period. Counting batches is not enough, because a new or
 /// shorter period, or the expiry of a burst of traffic, prunes most of the retained batches in one step.
 fn nears_pruning(copied_at: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
-    keep_history_ms.is_some_and(|keep_ms| copied_at.plus_millis(keep_ms / COPIES_PER_HISTORY) < now)
+    keep_history_ms.is_some_and(|keep_ms| copied_at.plus_millis(keep_ms / CHECKPOINTS_PER_RETENTION_PERIOD) < now)
 }
 
 fn unreadable(fault: &TestimonyFault) -> Verdict {

@@ -13,7 +13,7 @@ use super::NodeClient;
 use super::files::ProverDirectory;
 use super::metrics::ProverState;
 
-type Evidence = BoxStream<'static, Result<BatchRecord, Problem>>;
+type EvidenceStream = BoxStream<'static, Result<BatchRecord, Problem>>;
 
 /// The component that is responsible for rejected evidence.
 pub(crate) enum Blame {
@@ -43,8 +43,8 @@ impl Disputes {
     /// Wraps a node's evidence stream so that each batch is compared with a second node's version, if one responds. The
     /// stream yields an error where most nodes serve a different batch. Without this check, a node could make honest
     /// provers disagree by substituting another valid signature in a transaction.
-    pub(crate) fn witnessed(&self, source: usize, evidence: Evidence) -> Evidence {
-        let next = move |(disputes, mut witnesses, mut evidence): (Self, Witnesses, Evidence)| async move {
+    pub(crate) fn witnessed(&self, source: usize, evidence: EvidenceStream) -> EvidenceStream {
+        let next = move |(disputes, mut witnesses, mut evidence): (Self, Witnesses, EvidenceStream)| async move {
             let mut next = evidence.next().await?;
             if let Ok(record) = &next
                 && witnesses.compare(source, record).await == SecondOpinion::Differs

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::thread;
 
 use checker::archive::{Archive, OpenArchive};
-use checker::checkpoint::{self, MemoryCopy};
-use checker::{Frontier, Replay, ReplayCopy};
+use checker::checkpoint::{self, InMemoryCheckpoint};
+use checker::{Frontier, Replay, ReplayCheckpoint};
 use ledger::batch::BatchRecord;
 use ledger::identifier::tagged_hash;
 use ledger::{ClusterId, Hash};
@@ -24,15 +24,15 @@ use seams::files::remove;
 use tokio::sync::Semaphore;
 
 /// The minimum number of checkpoints to retain. The newest may be ahead of the last attestation in the log.
-const COPIES: usize = 2;
-const COPY: &str = "replay-";
-const COPY_EXTENSION: &str = "copy";
+const CHECKPOINTS_MIN: usize = 2;
+const CHECKPOINT_PREFIX: &str = "replay-";
+const CHECKPOINT_EXTENSION: &str = "copy";
 const ARCHIVE_EXTENSION: &str = "archive";
-const SCRATCH: &str = "scratch";
-const INCARNATION: &str = "incarnation";
-const DISCARDED: &str = "discarded";
+const SCRATCH_DIRECTORY: &str = "scratch";
+const INCARNATION_FILE: &str = "incarnation";
+const DISCARDED_DIRECTORY: &str = "discarded";
 /// Releases up to 0.3.0 stored their pattern cache in this file.
-const PATTERNS: &str = "patterns";
+const LEGACY_PATTERNS_FILE: &str = "patterns";
 /// The maximum number of concurrent exports of checkpoints that have an archive. Each export takes a thread and an open
 /// archive.
 const EXPORTS_MAX: usize = 2;
@@ -49,7 +49,7 @@ pub struct Archiving {
 /// Whether a prover has run in this directory. A checkpoint does not show that, because an operator may have copied it there.
 #[must_use]
 pub fn is_used_directory(directory: &Path) -> bool {
-    [PATTERNS, SCRATCH].iter().any(|name| directory.join(name).exists())
+    [LEGACY_PATTERNS_FILE, SCRATCH_DIRECTORY].iter().any(|name| directory.join(name).exists())
 }
 
 /// A prover's directory.
@@ -72,7 +72,7 @@ impl ProverDirectory {
     }
 
     fn open_archive(&self, archiving: Archiving, saved: Option<&Path>) -> io::Result<Arc<dyn Archive>> {
-        (archiving.open)(&self.directory.join(SCRATCH), saved)
+        (archiving.open)(&self.directory.join(SCRATCH_DIRECTORY), saved)
     }
 
     /// The replay of the empty ledger.
@@ -89,7 +89,7 @@ impl ProverDirectory {
         if replay.archive().is_some() && self.read_replay(&path, 0).is_ok_and(|it| it.frontier() == replay.frontier()) {
             return seams::files::sync_directory_of(&path);
         }
-        let copy = MemoryCopy::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
+        let copy = InMemoryCheckpoint::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
         if let Some(archive) = replay.archive() {
             // An earlier checkpoint of this batch must never be paired with the new archive.
             remove(&path)?;
@@ -106,7 +106,7 @@ impl ProverDirectory {
         let mut copies = self.copies()?;
         // after a return to an unproved batch, later checkpoints must not displace the new ones
         copies.retain(|(batch, _)| *batch <= up_to);
-        for (_, old) in copies.iter().rev().skip(COPIES).filter(|(batch, _)| !is_needed(*batch)) {
+        for (_, old) in copies.iter().rev().skip(CHECKPOINTS_MIN).filter(|(batch, _)| !is_needed(*batch)) {
             fs::remove_file(old)?;
         }
         self.remove_orphans()
@@ -117,9 +117,9 @@ impl ProverDirectory {
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
-            if name.starts_with(COPY)
+            if name.starts_with(CHECKPOINT_PREFIX)
                 && name.contains(ARCHIVE_EXTENSION)
-                && !path.with_extension(COPY_EXTENSION).try_exists()?
+                && !path.with_extension(CHECKPOINT_EXTENSION).try_exists()?
             {
                 remove(&path)?;
             }
@@ -129,7 +129,7 @@ impl ProverDirectory {
 
     /// Returns the path of the checkpoint taken after this batch.
     pub(crate) fn copy_path(&self, batch: u64) -> PathBuf {
-        self.directory.join(format!("{COPY}{batch:020}.{COPY_EXTENSION}"))
+        self.directory.join(format!("{CHECKPOINT_PREFIX}{batch:020}.{CHECKPOINT_EXTENSION}"))
     }
 
     /// Imports another prover's checkpoint, unless the directory already has a usable one. Returns whether it was
@@ -170,7 +170,7 @@ impl ProverDirectory {
 
     /// Records the cluster's incarnation. If that has changed, first sets aside the checkpoints that the restore has undone.
     pub(crate) fn follow_incarnation(&self, incarnation: &[u8], first_batch: u64) -> io::Result<()> {
-        let (marker, discarded) = (self.directory.join(INCARNATION), self.directory.join(DISCARDED));
+        let (marker, discarded) = (self.directory.join(INCARNATION_FILE), self.directory.join(DISCARDED_DIRECTORY));
         let known = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
         if incarnation.is_empty() || known.as_deref() == Some(incarnation) {
             return Ok(());
@@ -238,7 +238,7 @@ impl ProverDirectory {
 
     fn read_replay(&self, path: &Path, seed: u64) -> io::Result<Replay> {
         let Some(archiving) = self.archiving else {
-            return Ok(ReplayCopy::from_bytes(&fs::read(path)?)?.replay(self.cluster, seed)?);
+            return Ok(ReplayCheckpoint::from_bytes(&fs::read(path)?)?.replay(self.cluster, seed)?);
         };
         let copy = read_copy(path)?;
         let saved = copy.needs_archive().then(|| path.with_extension(ARCHIVE_EXTENSION));
@@ -251,7 +251,9 @@ impl ProverDirectory {
         for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let batch = name.strip_prefix(COPY).and_then(|name| name.strip_suffix(&format!(".{COPY_EXTENSION}")));
+            let batch = name
+                .strip_prefix(CHECKPOINT_PREFIX)
+                .and_then(|name| name.strip_suffix(&format!(".{CHECKPOINT_EXTENSION}")));
             if let Some(batch) = batch.and_then(|batch| batch.parse().ok()) {
                 copies.push((batch, path));
             }
@@ -275,8 +277,8 @@ impl ProverDirectory {
     }
 }
 
-fn read_copy(path: &Path) -> io::Result<MemoryCopy> {
-    Ok(MemoryCopy::from_bytes(&fs::read(path)?)?)
+fn read_copy(path: &Path) -> io::Result<InMemoryCheckpoint> {
+    Ok(InMemoryCheckpoint::from_bytes(&fs::read(path)?)?)
 }
 
 #[cfg(test)]
@@ -317,7 +319,7 @@ mod tests {
         let archiving = Archiving { open: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })), recent_rows: 1 };
         let files = ProverDirectory::new(directory.path().to_owned(), cluster).with_archiving(Some(archiving));
         let (archive, mut bytes) = (FixedArchive { is_disk_full: false }, Vec::new());
-        MemoryCopy::of(&Replay::genesis(cluster, 0, 1)).unwrap().write_with(&archive, &mut bytes).unwrap();
+        InMemoryCheckpoint::of(&Replay::genesis(cluster, 0, 1)).unwrap().write_with(&archive, &mut bytes).unwrap();
         let copy = checkpoint::read(bytes.as_slice(), &archive).unwrap();
         files.save_replay(&copy.replay(cluster, 1, Arc::new(archive), 1).unwrap()).unwrap();
 

@@ -11,14 +11,14 @@ use super::NodeClient;
 use super::metrics::ProverState;
 
 /// The pause between two rounds of head comparisons.
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Polls every node for its latest head and compares it with the proved head. Never returns.
 pub(crate) async fn compare(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
     loop {
         // ask all nodes at once, so that a dead one does not delay the others
         join_all(nodes.iter().map(|node| compare_one(node, &shared))).await;
-        sleep(INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -7,9 +7,9 @@ use checker::attestation::ProofStatistics;
 use ledger::Head;
 
 /// The number of recent batches whose attestation lag is retained.
-const LAGS_KEPT: usize = 4_096;
+const LAG_SAMPLES_MAX: usize = 4_096;
 /// The number of recent proved heads that are retained for comparison with the nodes' heads.
-const HEADS_KEPT: usize = 4_096;
+const PROVED_HEADS_MAX: usize = 4_096;
 
 /// A prover's counters since it started.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -109,7 +109,7 @@ impl ProverState {
     pub(crate) fn record_proved(&self, head: Head) {
         let mut inner = self.lock();
         inner.heads.insert(head.batch, head);
-        while inner.heads.len() > HEADS_KEPT {
+        while inner.heads.len() > PROVED_HEADS_MAX {
             inner.heads.pop_first();
         }
     }
@@ -123,7 +123,7 @@ impl ProverState {
     pub(crate) fn record_attested(&self, now_ms: u64, log_times_ms: impl Iterator<Item = u64>) {
         let mut inner = self.lock();
         inner.lags_ms.extend(log_times_ms.map(|log_time| now_ms.saturating_sub(log_time)));
-        while inner.lags_ms.len() > LAGS_KEPT {
+        while inner.lags_ms.len() > LAG_SAMPLES_MAX {
             inner.lags_ms.pop_front();
         }
     }

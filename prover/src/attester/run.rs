@@ -7,7 +7,7 @@ use checker::attestation::{ATTESTATION_VERSION, Findings, ProofStatistics, Versi
 use checker::{CHECKER_VERSION, Statement, Verdict};
 use ledger::{ClusterId, Hash};
 
-use super::batch_checker::Judged;
+use super::batch_checker::CheckedBatch;
 
 /// The number of batches at which a run is full. It is below an attestation's limit, to leave room for batches that are
 /// still being checked.
@@ -18,18 +18,18 @@ const PATTERNS_MAX: usize = 2_048;
 /// Consecutive batches that have been checked but not yet attested.
 #[derive(Default)]
 pub(crate) struct UnattestedRun {
-    batches: Vec<Judged>,
+    batches: Vec<CheckedBatch>,
     patterns: BTreeSet<Hash>,
 }
 
 impl UnattestedRun {
-    pub(crate) fn of(judged: Judged) -> Self {
+    pub(crate) fn of(judged: CheckedBatch) -> Self {
         let mut run = Self::default();
         run.add(judged);
         run
     }
 
-    pub(crate) fn add(&mut self, mut judged: Judged) {
+    pub(crate) fn add(&mut self, mut judged: CheckedBatch) {
         self.patterns.append(&mut judged.patterns);
         self.batches.push(judged);
     }
@@ -82,12 +82,13 @@ impl UnattestedRun {
 /// Redacts a verdict's description for a private ledger. Attestations are public, and the description may contain
 /// parties and amounts. The ids stay, because they are hashes.
 pub(crate) fn withhold_words(verdict: &mut Verdict) {
-    const WITHHELD: &str = "The ledger is private: the prover's log and `seriatim verify ledger` have the details";
+    const REDACTION_NOTICE: &str =
+        "The ledger is private: the prover's log and `seriatim verify ledger` have the details";
     tracing::warn!(%verdict, "these details are omitted from the attestation because the ledger is private");
     match verdict {
         Verdict::Proved => {}
-        Verdict::Refuted(counterexample) => WITHHELD.clone_into(&mut counterexample.words),
-        Verdict::Inconclusive(words) => WITHHELD.clone_into(words),
+        Verdict::Refuted(counterexample) => REDACTION_NOTICE.clone_into(&mut counterexample.words),
+        Verdict::Inconclusive(words) => REDACTION_NOTICE.clone_into(words),
     }
 }
 

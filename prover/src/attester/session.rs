@@ -20,7 +20,7 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::batch_checker::{BatchJudgement, JudgeReply, JudgeRequest, Judged};
+use super::batch_checker::{BatchVerdict, CheckReply, CheckRequest, CheckedBatch};
 use super::continuity::{self, Continuity};
 use super::disputes::{Blame, Disputes};
 use super::files::ProverDirectory;
@@ -40,16 +40,17 @@ const JOB_BYTES_MAX: usize = 2 * 1024 * 1024;
 const REPLIES_MAX: usize = 32;
 /// The fixed size that is charged for each record in addition to its bundle. It is deliberately an overestimate, so
 /// that all batches in flight fit into one attestation.
-const RECORD_BYTES: usize = 32 * 1024;
+const RECORD_OVERHEAD_BYTES: usize = 32 * 1024;
 const _: () = assert!(
-    run::BATCHES_MAX + (IN_FLIGHT_BYTES_MAX + JOB_BYTES_MAX) / RECORD_BYTES + 1 < checker::attestation::BATCHES_MAX,
+    run::BATCHES_MAX + (IN_FLIGHT_BYTES_MAX + JOB_BYTES_MAX) / RECORD_OVERHEAD_BYTES + 1
+        < checker::attestation::BATCHES_MAX,
     "the batches in flight when a run is full have to fit into its attestation"
 );
 /// How long to wait for more evidence after reading all that had arrived. The wait is a fraction of the attestation
 /// interval. With many small batches, waking up for each would cost as much as proving it.
 const EVIDENCE_LINGER: Duration = Duration::from_millis(100);
 /// The shortest time between the starts of two sessions.
-const PAUSE: Duration = Duration::from_secs(1);
+const SESSION_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The longest pause between two attempts of a prover that cannot reach its next batch.
 const BLOCKED_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How often a session asks whether the ledger has a gap.
@@ -109,7 +110,7 @@ struct LedgerFollower {
     /// The index of the node that currently supplies the evidence.
     current: usize,
     dependencies: AttesterDependencies,
-    jobs: mpsc::Sender<JudgeRequest>,
+    jobs: mpsc::Sender<CheckRequest>,
     files: ProverDirectory,
     disputes: Disputes,
     verdicts: VerdictIndex,
@@ -129,7 +130,7 @@ pub(crate) async fn follow(
     all: Client,
     nodes: Vec<NodeClient>,
     dependencies: AttesterDependencies,
-    jobs: mpsc::Sender<JudgeRequest>,
+    jobs: mpsc::Sender<CheckRequest>,
     shared: Arc<ProverState>,
     mut stopped: watch::Receiver<bool>,
 ) {
@@ -165,7 +166,7 @@ pub(crate) async fn follow(
     // The checker thread exits once its queue is empty and all senders are dropped.
     let LedgerFollower { jobs, .. } = follower;
     let (reply_to, mut answers) = mpsc::channel(1);
-    drop(jobs.send(JudgeRequest::Restore { at_most: u64::MAX, from_scratch: false, reply_to }).await);
+    drop(jobs.send(CheckRequest::Restore { at_most: u64::MAX, from_scratch: false, reply_to }).await);
     drop(jobs);
     while answers.recv().await.is_some() {}
 }
@@ -176,14 +177,14 @@ async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
 }
 
 /// The state of the batch checker after it has been restored for a new session.
-struct RestoredJudge {
+struct RestoredChecker {
     start: Frontier,
     /// The batches that have already been checked but may not have been attested.
-    since: Vec<Judged>,
+    since: Vec<CheckedBatch>,
     /// The reason why the batch after `unattested` cannot be attested yet.
     held: Option<String>,
     /// Receives the batch checker's responses.
-    replies: mpsc::Receiver<JudgeReply>,
+    replies: mpsc::Receiver<CheckReply>,
 }
 
 /// Follows one node, starting after the last attestation.
@@ -197,7 +198,7 @@ struct Session {
     received_batch: u64,
     /// The time since which the node has sent nothing although other nodes have newer batches.
     lagging_since: Option<Instant>,
-    replies: mpsc::Receiver<JudgeReply>,
+    replies: mpsc::Receiver<CheckReply>,
     /// The total size of the jobs that the batch checker has not yet responded to.
     in_flight_bytes: usize,
     /// When to look for evidence again.
@@ -218,9 +219,9 @@ struct Session {
 
 impl LedgerFollower {
     async fn run(&mut self, mut stopped: watch::Receiver<bool>) {
-        let mut blocked_pause = PAUSE;
+        let mut blocked_pause = SESSION_INTERVAL_MIN;
         let why = loop {
-            let mut next_due = Instant::now() + PAUSE;
+            let mut next_due = Instant::now() + SESSION_INTERVAL_MIN;
             let begun = tokio::select! {
                 begun = self.begin() => begun,
                 () = stop_requested(&mut stopped) => return,
@@ -230,7 +231,7 @@ impl LedgerFollower {
                     let (is_backfill, attestations) = (session.is_backfill, self.shared.metrics().attestations);
                     let end = self.run_session(session, &mut stopped).await;
                     if matches!(end, SessionEnd::Completed(_)) || self.shared.metrics().attestations > attestations {
-                        blocked_pause = PAUSE;
+                        blocked_pause = SESSION_INTERVAL_MIN;
                         self.recovery.gap_retry.take_if(|_| is_backfill);
                     } else if is_backfill {
                         self.postpone_backfill();
@@ -305,7 +306,7 @@ impl LedgerFollower {
                 }
             }
         }
-        let RestoredJudge { start, since, held, replies } = restored;
+        let RestoredChecker { start, since, held, replies } = restored;
         let best_checkpoint = self.checkpoint_up_to(at_most)?;
         if from_scratch {
             self.recovery.unusable = (start.batch + 1..=best_checkpoint).into();
@@ -373,20 +374,20 @@ impl LedgerFollower {
     }
 
     /// Asks the batch checker to restore its replay to the batch from which the session must continue.
-    async fn restore(&mut self, at_most: u64, from_scratch: bool) -> Result<RestoredJudge, SessionEnd> {
+    async fn restore(&mut self, at_most: u64, from_scratch: bool) -> Result<RestoredChecker, SessionEnd> {
         let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
-        self.send_job(JudgeRequest::Restore { at_most, from_scratch, reply_to: sender }).await?;
+        self.send_job(CheckRequest::Restore { at_most, from_scratch, reply_to: sender }).await?;
         match replies.recv().await {
-            Some(JudgeReply::Restored { start, found, since, held }) => {
+            Some(CheckReply::Restored { start, found, since, held }) => {
                 self.unconfirmed.extend(found);
                 if std::mem::take(&mut self.recovery.has_read_archive) {
                     // Like a wrong checkpoint, a replay of the wrong archive would make valid evidence look invalid.
                     self.unconfirmed.push(start);
                 }
-                Ok(RestoredJudge { start, since, held, replies })
+                Ok(RestoredChecker { start, since, held, replies })
             }
-            Some(JudgeReply::Failed(why)) => Err(SessionEnd::Stuck(why)),
-            Some(JudgeReply::Followed { .. }) | None => Err(judge_gone()),
+            Some(CheckReply::Failed(why)) => Err(SessionEnd::Stuck(why)),
+            Some(CheckReply::Processed { .. }) | None => Err(judge_gone()),
         }
     }
 
@@ -515,7 +516,7 @@ impl LedgerFollower {
         Ok(())
     }
 
-    async fn send_job(&self, job: JudgeRequest) -> Result<(), SessionEnd> {
+    async fn send_job(&self, job: CheckRequest) -> Result<(), SessionEnd> {
         self.jobs.send(job).await.map_err(|_closed| judge_gone())
     }
 
@@ -539,22 +540,22 @@ impl LedgerFollower {
         // Charge a minimum size per job, so that the reply channel always has room for all responses.
         let asked = batches.iter().map(bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
         session.in_flight_bytes += asked;
-        self.send_job(JudgeRequest::Follow { batches, bytes: asked, attested: session.attested }).await
+        self.send_job(CheckRequest::ProcessBatches { batches, bytes: asked, attested: session.attested }).await
     }
 
     /// Handles a response from the batch checker.
-    async fn handle_reply(&mut self, answer: Option<JudgeReply>, session: &mut Session) -> Result<(), SessionEnd> {
+    async fn handle_reply(&mut self, answer: Option<CheckReply>, session: &mut Session) -> Result<(), SessionEnd> {
         let (followed, bytes) = match answer {
-            Some(JudgeReply::Followed { followed, bytes }) => (followed, bytes),
-            Some(JudgeReply::Failed(why)) => return Err(SessionEnd::Stuck(why)),
-            Some(JudgeReply::Restored { .. }) | None => return Err(judge_gone()),
+            Some(CheckReply::Processed { followed, bytes }) => (followed, bytes),
+            Some(CheckReply::Failed(why)) => return Err(SessionEnd::Stuck(why)),
+            Some(CheckReply::Restored { .. }) | None => return Err(judge_gone()),
         };
         session.in_flight_bytes = session.in_flight_bytes.saturating_sub(bytes);
         for followed in followed {
             match followed {
-                BatchJudgement::Replayed(replayed) => self.handle_replayed(replayed, session).await?,
-                BatchJudgement::Judged(judged) => self.handle_judged(*judged, session).await?,
-                BatchJudgement::Held(why) => return Err(self.end_before_held_batch(session, why).await),
+                BatchVerdict::Replayed(replayed) => self.handle_replayed(replayed, session).await?,
+                BatchVerdict::CheckedBatch(judged) => self.handle_judged(*judged, session).await?,
+                BatchVerdict::Deferred(why) => return Err(self.end_before_held_batch(session, why).await),
             }
         }
         Ok(())
@@ -583,7 +584,7 @@ impl LedgerFollower {
     }
 
     /// Handles a verdict. A batch that is not proved gets an attestation of its own, after everything before it.
-    async fn handle_judged(&mut self, judged: Judged, session: &mut Session) -> Result<(), SessionEnd> {
+    async fn handle_judged(&mut self, judged: CheckedBatch, session: &mut Session) -> Result<(), SessionEnd> {
         if judged.verdict.is_proved() {
             self.shared.record_proved(judged.head);
             session.run.add(judged);
@@ -636,7 +637,7 @@ impl LedgerFollower {
 
     /// Saves the record of a batch that the replay accepted but the solver did not prove. The batch checker has already
     /// dropped the record, so it is fetched again.
-    async fn save_evidence(&self, judged: &Judged, node: &NodeClient) -> Result<(), SessionEnd> {
+    async fn save_evidence(&self, judged: &CheckedBatch, node: &NodeClient) -> Result<(), SessionEnd> {
         let batch = judged.head.batch;
         let fetch = async { node.client.evidence(batch).await?.next().await.transpose() };
         let record = timeout(LAG_TIMEOUT, fetch).await.unwrap_or(Ok(None))?.filter(|record| record.head == judged.head);
@@ -731,7 +732,7 @@ async fn next_batch_after(
 
 /// The approximate memory use of a batch. The outputs that commands consumed can far exceed the bundle.
 fn bytes(record: &BatchRecord) -> usize {
-    unpacked_bytes(&record.bundle).saturating_add(record.chosen_bytes_about()).saturating_add(RECORD_BYTES)
+    unpacked_bytes(&record.bundle).saturating_add(record.chosen_bytes_about()).saturating_add(RECORD_OVERHEAD_BYTES)
 }
 
 /// Appends the batches that have already arrived, until their total size reaches `bytes_max`. Returns `true` if it

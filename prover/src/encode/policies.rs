@@ -9,9 +9,9 @@ use crate::formula::{all, number, sum, truth};
 use crate::pattern::policies::{KeyClass, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern};
 
 // Indexes into the roles and thresholds of a pattern.
-const SPEND: usize = 0;
-const ADMIN: usize = 1;
-const RECOVERY: usize = 2;
+const SPEND_ROLE: usize = 0;
+const ADMIN_ROLE: usize = 1;
+const RECOVERY_ROLE: usize = 2;
 
 impl Encoder<'_> {
     pub(super) fn policy_order(&mut self, pattern: &PolicyOrderPattern) {
@@ -41,9 +41,13 @@ impl Encoder<'_> {
         };
         let in_either = |key: &KeyClass| key.current.contains(&true) || key.proposed.contains(&true);
         let (may_sign, required): (&dyn Fn(&KeyClass) -> bool, _) = match pattern.purpose {
-            SigningPurpose::Spend => (&|key| key.current[SPEND], Some((SPEND, "too few spend keys have signed"))),
-            SigningPurpose::Set | SigningPurpose::Veto => (&in_either, Some((ADMIN, "too few admin keys have signed"))),
-            SigningPurpose::StartRecovery => (&in_either, Some((RECOVERY, "too few recovery keys have signed"))),
+            SigningPurpose::Spend => {
+                (&|key| key.current[SPEND_ROLE], Some((SPEND_ROLE, "too few spend keys have signed")))
+            }
+            SigningPurpose::Set | SigningPurpose::Veto => {
+                (&in_either, Some((ADMIN_ROLE, "too few admin keys have signed")))
+            }
+            SigningPurpose::StartRecovery => (&in_either, Some((RECOVERY_ROLE, "too few recovery keys have signed"))),
             SigningPurpose::CompleteRecovery => (&|_| false, None),
         };
         self.rule(
@@ -66,8 +70,8 @@ impl Encoder<'_> {
             &count(&|key| !key.signed && !key.current.contains(&true)).le(0),
             "a new key has not signed",
         );
-        let new_admins = count(&|key| key.signed && key.proposed[ADMIN]);
-        self.rule(Admission, &reaches(new_admins, pattern.proposed[ADMIN]), "too few new admin keys have signed");
+        let new_admins = count(&|key| key.signed && key.proposed[ADMIN_ROLE]);
+        self.rule(Admission, &reaches(new_admins, pattern.proposed[ADMIN_ROLE]), "too few new admin keys have signed");
     }
 
     pub(super) fn transition(&mut self, pattern: &TransitionPattern) {

@@ -5,16 +5,16 @@ use z3::ast::{Bool, Dynamic, Int, forall_const};
 use z3::{FuncDecl, Sort};
 
 use super::Lemma;
-use crate::formula::{Formula, Label, all, any, implies, number};
+use crate::formula::{Formula, ViolationLabel, all, any, implies, number};
 use crate::pattern::Role;
 use crate::rules::{ExecutionResult, ObjectUse, RuleCheck, passes, stage_of};
 
-const OBJECT: &str = "Object";
+const OBJECT_SORT: &str = "Object";
 /// The sort of the checks that read no object, such as a deadline.
-const CHECK: &str = "Check";
+const CHECK_SORT: &str = "Check";
 
 /// The state of every object.
-pub(super) type Objects<'a> = &'a dyn Fn(&Dynamic) -> Int;
+pub(super) type ObjectStates<'a> = &'a dyn Fn(&Dynamic) -> Int;
 
 fn sort(name: &str) -> Sort {
     Sort::uninterpreted(name.into())
@@ -26,14 +26,14 @@ fn for_all(sort_name: &str, condition: &dyn Fn(&Dynamic) -> Bool) -> Bool {
 }
 
 pub(super) fn for_all_objects(condition: impl Fn(&Dynamic) -> Bool) -> Bool {
-    for_all(OBJECT, &condition)
+    for_all(OBJECT_SORT, &condition)
 }
 
 type Function = Box<dyn Fn(&Dynamic) -> Int>;
 
 impl Lemma {
     pub(super) fn new(name: &'static str, statement: &'static str) -> Self {
-        let declarations = [OBJECT, CHECK].map(|sort| format!("(declare-sort {sort} 0)")).into();
+        let declarations = [OBJECT_SORT, CHECK_SORT].map(|sort| format!("(declare-sort {sort} 0)")).into();
         Self { name, statement, hypotheses: Vec::new(), formula: Formula { declarations, ..Formula::default() } }
     }
 
@@ -44,7 +44,7 @@ impl Lemma {
 
     /// Adds a conclusion. `cause` describes its violation.
     pub(super) fn conclude(&mut self, invariant: Invariant, conclusion: &Bool, cause: &'static str) {
-        self.formula.require(Label { invariant, part: None, cause }, conclusion);
+        self.formula.require(ViolationLabel { invariant, part: None, cause }, conclusion);
     }
 
     pub(super) fn ints<const N: usize>(&mut self, names: [&str; N]) -> [Int; N] {
@@ -57,12 +57,12 @@ impl Lemma {
 
     /// An arbitrary object. A conclusion about it holds for every object.
     pub(super) fn object(&mut self, name: &str) -> Dynamic {
-        self.constant(name, OBJECT)
+        self.constant(name, OBJECT_SORT)
     }
 
     /// An arbitrary function from objects to integers.
     pub(super) fn per_object(&mut self, name: &str) -> Function {
-        self.function(name, OBJECT)
+        self.function(name, OBJECT_SORT)
     }
 
     fn constant(&mut self, name: &str, sort_name: &str) -> Dynamic {
@@ -81,7 +81,8 @@ impl Lemma {
             id: self.formula.declare_int(&format!("{name}_id")),
             role: self.per_object(&format!("{name}_role")),
             index: self.per_object(&format!("{name}_index")),
-            stateless: ["stage", "index", "code"].map(|part| self.function(&format!("{name}_check_{part}"), CHECK)),
+            stateless: ["stage", "index", "code"]
+                .map(|part| self.function(&format!("{name}_check_{part}"), CHECK_SORT)),
         }
     }
 
@@ -95,11 +96,12 @@ impl Lemma {
     /// Returns the condition that `result` cites a failing check where one is required, and agrees with the
     /// transaction's stateless checks.
     pub(super) fn fits_transaction(&mut self, result: &ExecutionResult, transaction: &SymbolicTransaction) -> Bool {
-        let [object, check] = [OBJECT, CHECK].map(|sort| self.constant(&format!("{}_cites_{sort}", result.code), sort));
+        let [object, check] =
+            [OBJECT_SORT, CHECK_SORT].map(|sort| self.constant(&format!("{}_cites_{sort}", result.code), sort));
         let cited = [transaction.check(&object, &number(0)), transaction.stateless_check(&check)];
         all([
             result.is_justified(any(cited.map(|check| result.cites(&check)))),
-            for_all(CHECK, &|check| result.agrees_with(&transaction.stateless_check(check))),
+            for_all(CHECK_SORT, &|check| result.agrees_with(&transaction.stateless_check(check))),
         ])
     }
 
@@ -109,7 +111,7 @@ impl Lemma {
         &mut self,
         result: &ExecutionResult,
         transaction: &SymbolicTransaction,
-        state: Objects<'_>,
+        state: ObjectStates<'_>,
     ) -> Bool {
         all([self.fits_transaction(result, transaction), transaction.agrees_with_objects(result, state)])
     }
@@ -119,7 +121,7 @@ impl Lemma {
         &mut self,
         name: &str,
         transaction: &SymbolicTransaction,
-        state: Objects<'_>,
+        state: ObjectStates<'_>,
         description: &'static str,
     ) -> ExecutionResult {
         let result = self.result(name);
@@ -166,7 +168,7 @@ impl SymbolicTransaction {
         self.uses(object).apply(state, &passes(code), &self.writer())
     }
 
-    pub(super) fn agrees_with_objects(&self, result: &ExecutionResult, state: Objects<'_>) -> Bool {
+    pub(super) fn agrees_with_objects(&self, result: &ExecutionResult, state: ObjectStates<'_>) -> Bool {
         for_all_objects(|object| result.agrees_with(&self.check(object, &state(object))))
     }
 

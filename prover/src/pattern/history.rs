@@ -2,10 +2,10 @@
 
 use borsh::BorshSerialize;
 
-use super::{Claim, Comparison, Role};
+use super::{ClaimedExecution, Comparison, Role};
 
 /// A history with at most this many accesses is proved as a whole.
-const WHOLE_ACCESSES_MAX: usize = 2;
+const UNSPLIT_ACCESSES_MAX: usize = 2;
 /// A valid history has one creation and one committed spend at most.
 const WRITES_MAX: usize = 2;
 
@@ -36,7 +36,7 @@ pub struct AccessPattern {
     /// How the transaction uses the object.
     pub role: Role,
     /// The transaction's claimed result.
-    pub claim: Claim,
+    pub claim: ClaimedExecution,
     /// The transaction is recorded as committed.
     pub commits: bool,
     /// The transaction is executed, and the previous access belongs to the same group.
@@ -71,7 +71,7 @@ impl HistoryPattern {
         let accesses = self.events.iter().filter_map(HistoryEvent::access);
         let is_context =
             |access: &&AccessPattern| access.role == Role::Created || (access.commits && access.role.writes());
-        if accesses.clone().count() <= WHOLE_ACCESSES_MAX || accesses.filter(is_context).count() > WRITES_MAX {
+        if accesses.clone().count() <= UNSPLIT_ACCESSES_MAX || accesses.filter(is_context).count() > WRITES_MAX {
             return None;
         }
         let mut context = Vec::new();

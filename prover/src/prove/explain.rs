@@ -4,16 +4,16 @@ use checker::{Counterexample, Fate, Invariant};
 use ledger::Sequence;
 
 use crate::abstraction::{Instance, Subject, outcome_name, winner};
-use crate::formula::Label;
+use crate::formula::ViolationLabel;
 use crate::index::BatchIndex;
 use crate::pattern::Role;
 
 /// The most transactions that a counterexample names besides the one with the wrong claim.
-const OTHERS_MAX: usize = 8;
+const CONFLICTING_TRANSACTIONS_MAX: usize = 8;
 
 /// Lists the transaction with the wrong claim, followed by those that it conflicts with.
-pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: Label) -> Counterexample {
-    let Label { invariant, part, cause } = label;
+pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: ViolationLabel) -> Counterexample {
+    let ViolationLabel { invariant, part, cause } = label;
     let object = if let Subject::Object(object) = instance.subject { Some(object) } else { None };
     let output = object.and_then(|object| index.output(object));
     let mut found = Counterexample { output: output.map(|it| it.id), ..Counterexample::new(invariant, cause) };
@@ -33,7 +33,7 @@ pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: Label)
     let input = index.accesses(offender).position(|(named, role)| Some(named) == object && role == Role::Input);
     found.input = input.and_then(|input| u16::try_from(input).ok());
 
-    let others = conflicting(index, instance, invariant, offender).into_iter().take(OTHERS_MAX);
+    let others = conflicting(index, instance, invariant, offender).into_iter().take(CONFLICTING_TRANSACTIONS_MAX);
     let in_batch = [offender].into_iter().chain(others).map(|it| index.transactions[it].entry);
     found = in_batch.fold(found, |found, it| found.naming(it.id(), Some(it.sequence)));
     let before_batch = output.map(|it| if let Fate::Spent { by } = it.before { by } else { it.origin.transaction });

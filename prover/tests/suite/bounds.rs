@@ -7,8 +7,8 @@ use checker::{Attestation, Chunk, Frontier, Invariant, Verdict};
 use proptest::prelude::*;
 use prover::decomposition::Decomposition;
 use prover::encode::{encode, encode_instance};
-use prover::formula::{Formula, Label};
-use prover::solver::{ObligationSolver, SolverAnswer, SolverSettings};
+use prover::formula::{Formula, ViolationLabel};
+use prover::solver::{ObligationSolver, SolverResult, SolverSettings};
 use prover::{Pattern, Prover, ProverSettings};
 use z3::ast::Bool;
 
@@ -16,7 +16,7 @@ use crate::fixture;
 use crate::forger::{self, Falsification, FalsifiedHistory};
 use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
-use crate::sample_history::{Scene, forgeries};
+use crate::sample_history::{SampleHistory, forgeries};
 use crate::support::key;
 
 /// A prover whose first attempt at every query reaches its resource limit at once.
@@ -31,7 +31,7 @@ fn patterns(chunks: &[Chunk]) -> Vec<Pattern> {
 
 #[test]
 fn an_exhausted_solver_is_inconclusive_names_the_undecided_and_caches_nothing() {
-    let (scene, mut prover) = (Scene::new(), starved_prover(0));
+    let (scene, mut prover) = (SampleHistory::new(), starved_prover(0));
     let chunks = scene.honest();
     let report = prover.judge(&chunks[0], &mut fixture::genesis());
     assert!(report.by_replay.is_proved());
@@ -43,7 +43,7 @@ fn an_exhausted_solver_is_inconclusive_names_the_undecided_and_caches_nothing() 
 
 #[test]
 fn an_attestation_of_an_undecided_batch_is_inconclusive() {
-    let (scene, mut prover) = (Scene::new(), starved_prover(0));
+    let (scene, mut prover) = (SampleHistory::new(), starved_prover(0));
     let chunks: Vec<Chunk> = scene.honest().into_iter().filter(|chunk| chunk.batch == 1).collect();
     let (attestation, _) = prover.attest(&chunks, &mut fixture::genesis(), Attestation::NONE, &key("one")).unwrap();
     assert!(matches!(attestation.findings.verdict, Verdict::Inconclusive(_)));
@@ -53,7 +53,7 @@ fn an_attestation_of_an_undecided_batch_is_inconclusive() {
 
 #[test]
 fn retries_raise_the_resource_limit_until_a_query_is_decided() {
-    let report = starved_prover(8).judge(&Scene::new().honest()[0], &mut fixture::genesis());
+    let report = starved_prover(8).judge(&SampleHistory::new().honest()[0], &mut fixture::genesis());
     assert_eq!((report.verdict, report.statistics.undecided), (Verdict::Proved, 0));
     assert!(report.statistics.solver_unknown > 0);
 }
@@ -69,14 +69,16 @@ fn the_watchdog_only_delays_an_answer() {
             formula.assertions.extend((0..7).map(|hole| sits(pigeon, hole).implies(sits(other, hole).not())));
         }
     }
-    formula.violations.push((Label { invariant: Invariant::Outcome, part: None, cause: "" }, Bool::from_bool(true)));
+    formula
+        .violations
+        .push((ViolationLabel { invariant: Invariant::Outcome, part: None, cause: "" }, Bool::from_bool(true)));
     let (watchdog, resource_limit) = (Duration::from_millis(3), u32::MAX);
     let mut solver =
         ObligationSolver::new(SolverSettings { watchdog, resource_limit, retries: 0, ..SolverSettings::default() });
     // the watchdog runs on a thread of its own, which a busy machine may not schedule in time
     let mut queries = 0;
     while solver.statistics().interrupted == 0 {
-        assert_eq!(solver.decide(&formula), SolverAnswer::Proved);
+        assert_eq!(solver.decide(&formula), SolverResult::Proved);
         queries += 1;
         assert!(queries < 1_000, "the watchdog never interrupts a query");
     }
@@ -85,7 +87,7 @@ fn the_watchdog_only_delays_an_answer() {
 
 #[test]
 fn attestations_of_a_history_are_verified_without_a_solver() {
-    let (scene, mut prover) = (Scene::new(), Prover::new(ProverSettings::default()));
+    let (scene, mut prover) = (SampleHistory::new(), Prover::new(ProverSettings::default()));
     let (mut proving, mut verifying) = (fixture::genesis(), fixture::genesis());
     let (mut predecessor, mut links, chunks) = (Attestation::NONE, Vec::new(), scene.honest());
     for batch in 1..=3 {
@@ -104,7 +106,7 @@ fn attestations_of_a_history_are_verified_without_a_solver() {
 
 #[test]
 fn a_new_prover_proves_each_pattern_on_its_first_use_only() {
-    let (chunks, mut prover) = (Scene::new().honest(), Prover::new(ProverSettings::default()));
+    let (chunks, mut prover) = (SampleHistory::new().honest(), Prover::new(ProverSettings::default()));
     assert_eq!(prover.solver_statistics().checks, 0);
     let mut misses = || chunks.iter().map(|it| prover.judge_by_solver(it, true).statistics.pattern_misses).sum::<u64>();
     let distinct: std::collections::BTreeSet<_> = patterns(&chunks).iter().map(Pattern::digest).collect();
@@ -113,20 +115,20 @@ fn a_new_prover_proves_each_pattern_on_its_first_use_only() {
 
 #[test]
 fn no_obligation_is_vacuous() {
-    let (scene, mut solver) = (Scene::new(), ObligationSolver::new(SolverSettings::default()));
+    let (scene, mut solver) = (SampleHistory::new(), ObligationSolver::new(SolverSettings::default()));
     for pattern in patterns(&scene.honest()) {
         let formula = encode(&pattern);
         assert_eq!(solver.can_hold(&formula), Some(true), "{pattern:?}");
-        assert_eq!(solver.decide(&formula), SolverAnswer::Proved);
+        assert_eq!(solver.decide(&formula), SolverResult::Proved);
         // without its hypotheses and definitions, nothing can be proved
         let bare = Formula { assertions: Vec::new(), ..formula };
-        assert!(matches!(solver.decide(&bare), SolverAnswer::Refuted(_)), "{pattern:?}");
+        assert!(matches!(solver.decide(&bare), SolverResult::Refuted(_)), "{pattern:?}");
     }
 }
 
 #[test]
 fn every_constraint_is_needed_to_catch_some_lie() {
-    let (scene, mut solver) = (Scene::new(), ObligationSolver::new(SolverSettings::default()));
+    let (scene, mut solver) = (SampleHistory::new(), ObligationSolver::new(SolverSettings::default()));
     let claims: Vec<Vec<Pattern>> =
         forgeries().iter().filter(|lie| lie.seen_by_solver).map(|lie| patterns(&(lie.tell)(&scene))).collect();
     let mut answers = std::collections::HashMap::new();
@@ -135,7 +137,7 @@ fn every_constraint_is_needed_to_catch_some_lie() {
             *answers.entry((pattern.clone(), without)).or_insert_with(|| {
                 let mut formula = encode(pattern);
                 formula.violations.retain(|(label, _)| Some(label.invariant) != without);
-                solver.decide(&formula) == SolverAnswer::Proved
+                solver.decide(&formula) == SolverResult::Proved
             })
         })
     };
@@ -166,7 +168,7 @@ proptest! {
     ) {
         let FalsifiedHistory { replay, claims, .. } = FalsifiedHistory::new(&history, &changes, victim);
         let mut solver = ObligationSolver::new(SolverSettings::default());
-        let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverAnswer::Proved;
+        let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverResult::Proved;
         let chunks = forger::chunks(&claims, &replay, 10);
         for full in Decomposition::of(&Vec::from_iter(&chunks), false, 1).audits {
             let mut are_proved = true;

@@ -1,6 +1,6 @@
 //! Z3 alone finds each kind of conflict between two transactions of a batch, however far apart they are.
 
-use checker::collect::{CHUNK_TRANSACTIONS_MAX, Testimony};
+use checker::collect::{BatchClaims, CHUNK_TRANSACTIONS_MAX};
 use checker::{Chunk, Fate, Invariant, Verdict};
 use ledger::merkle::empty_root;
 use ledger::transaction::SeenHead;
@@ -15,13 +15,13 @@ use prover::{Prover, ProverSettings};
 
 use crate::exported::assert_other_solvers_agree;
 use crate::history::Batch;
-use crate::support::{Submitted, asset, identity, key, party};
+use crate::support::{TestSubmission, asset, identity, key, party};
 use crate::{fixture, forger};
 
 const NOW: LogTime = LogTime::from_unix_millis(1_000);
 const COMMITTED: RecordedOutcome = RecordedOutcome::Committed { chosen: Vec::new() };
 /// Enough transactions between a pair to put it into different chunks.
-const FAR: usize = CHUNK_TRANSACTIONS_MAX + 10;
+const CROSS_CHUNK_DISTANCE: usize = CHUNK_TRANSACTIONS_MAX + 10;
 
 fn dollar(owner: &str) -> Contract {
     Contract::Position(Position { asset: asset("USD"), owner: party(owner), quantity: Quantity::new(1) })
@@ -71,14 +71,14 @@ fn settlement(nonce: u64) -> Body {
     body(nonce, Movements { terms: vec![TermsEntry { action: TermsAction::Settle, terms }], ..issuance() })
 }
 
-fn submission(members: &[Body]) -> Submitted {
+fn submission(members: &[Body]) -> TestSubmission {
     let atomic = (members.len() > 1).then(|| AtomicGroupId::of(&members.iter().map(Body::id).collect::<Vec<_>>()));
     let sign = |body: &Body| {
         let body = Body { atomic, ..body.clone() };
         let name = |signer| if signer == party("bank") { "bank" } else { "alice" };
         Transaction { signatures: body.signers.iter().map(|it| key(name(*it)).sign_transaction(&body)).collect(), body }
     };
-    Submitted::new(members.iter().map(sign).collect())
+    TestSubmission::new(members.iter().map(sign).collect())
 }
 
 /// A batch as the real ledger applies it, and a false version in which its first and last transaction conflict.
@@ -89,7 +89,7 @@ struct Conflict {
 }
 
 impl Conflict {
-    fn of(submissions: Vec<Submitted>, falsify: impl FnOnce(&mut Testimony)) -> Self {
+    fn of(submissions: Vec<TestSubmission>, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
         let history =
             [vec![submission(&[funding()])], submissions].map(|submissions| Batch { log_time: NOW, submissions });
         let testimonies = fixture::testimonies(&history);
@@ -102,7 +102,7 @@ impl Conflict {
 
     /// Builds a conflict with `distance` expired duplicates of `last` between the pair. They lengthen the history that
     /// the pair shares, so that it is divided into windows.
-    fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut Testimony)) -> Self {
+    fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
         let copies = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
         Self::of(
             [first].into_iter().chain(copies).chain([last.clone()]).map(|it| submission(&[it])).collect(),
@@ -116,21 +116,21 @@ impl Conflict {
     }
 }
 
-fn commit_first(claims: &mut Testimony) {
+fn commit_first(claims: &mut BatchClaims) {
     claims.lines[0].record.outcome = COMMITTED;
 }
 
-fn commit_last(claims: &mut Testimony) {
+fn commit_last(claims: &mut BatchClaims) {
     claims.lines.last_mut().unwrap().record.outcome = COMMITTED;
 }
 
 fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
     let (first, second) = (spend(1, &funding()), spend(2, &funding()));
     let contested = output_of(&funding()).origin.output_id(&dollar("alice"));
-    let pair = |first: &Body, last: &Body, falsify: &dyn Fn(&mut Testimony)| {
+    let pair = |first: &Body, last: &Body, falsify: &dyn Fn(&mut BatchClaims)| {
         Conflict::between(first.clone(), last.clone(), distance, falsify)
     };
-    let wrong_winner = |claims: &mut Testimony| {
+    let wrong_winner = |claims: &mut BatchClaims| {
         let lost = Rejection::InputSpent { input: 0, output: contested, winner: second.id() };
         claims.lines[0].record.outcome = RecordedOutcome::Rejected(lost);
         commit_last(claims);
@@ -197,9 +197,13 @@ fn assert_found(name: &str, invariant: Invariant, Conflict { pair, valid, falsif
 
 #[test]
 fn z3_finds_each_conflict_and_names_both_transactions_with_a_cold_and_a_warm_cache() {
-    for distance in [0, FAR] {
+    for distance in [0, CROSS_CHUNK_DISTANCE] {
         for (name, invariant, conflict) in conflicts(distance) {
-            assert_eq!(conflict.falsified.len() > 1, distance == FAR && invariant != Invariant::Group, "{name}");
+            assert_eq!(
+                conflict.falsified.len() > 1,
+                distance == CROSS_CHUNK_DISTANCE && invariant != Invariant::Group,
+                "{name}"
+            );
             assert_found(name, invariant, &conflict);
         }
     }
@@ -208,7 +212,7 @@ fn z3_finds_each_conflict_and_names_both_transactions_with_a_cold_and_a_warm_cac
 #[test]
 fn a_double_spend_is_found_in_the_longest_history_which_needs_few_patterns() {
     let race = |distance| Conflict::between(spend(1, &funding()), spend(2, &funding()), distance, commit_last);
-    let (short, longest) = (race(FAR), race(Limits::V1.bundle_transactions_max - 2));
+    let (short, longest) = (race(CROSS_CHUNK_DISTANCE), race(Limits::V1.bundle_transactions_max - 2));
     assert_found("the longest history", Invariant::Outcome, &longest);
     let [few, many] = [&short, &longest].map(|it| Decomposition::of(&all(&it.valid), true, 0).patterns.len());
     assert_eq!(few, many);
@@ -263,5 +267,5 @@ fn other_solvers_find_each_conflict() {
 #[test]
 #[ignore = "long; needs second-solver"]
 fn other_solvers_find_each_conflict_across_chunks() {
-    assert_other_solvers_find(FAR);
+    assert_other_solvers_find(CROSS_CHUNK_DISTANCE);
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use checker::Chunk;
 use prover::export::{SmtFile, batch_file, pattern_files};
 
-use crate::sample_history::{Scene, forgeries};
+use crate::sample_history::{SampleHistory, forgeries};
 
 /// Programs that read SMT-LIB 2 from standard input, with the arguments for it.
 const SOLVERS: [(&str, &[&str]); 2] = [("z3", &["-in"]), ("cvc5", &["--lang=smt2", "-"])];
@@ -51,7 +51,7 @@ pub(crate) fn library(obligation: &SmtFile) -> &'static str {
 #[test]
 #[ignore = "long; needs second-solver"]
 fn other_solvers_answer_exported_obligations_as_the_library_does() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let mut sample = obligations(&scene.honest());
     let honest = sample.len();
     assert!(honest > 10);
@@ -69,7 +69,7 @@ fn other_solvers_answer_exported_obligations_as_the_library_does() {
 
 #[test]
 fn the_file_of_a_batch_has_the_verdict_of_its_patterns() {
-    let (scene, mut seen) = (Scene::new(), std::collections::BTreeSet::new());
+    let (scene, mut seen) = (SampleHistory::new(), std::collections::BTreeSet::new());
     for lie in forgeries() {
         for batch in prover::batches(&(lie.tell)(&scene)).filter(|batch| seen.insert(Chunk::digest(batch.clone()))) {
             let is_proved = crate::honest::with_prover(|prover| prover.solve_batch(&batch, false)).verdict.is_proved();

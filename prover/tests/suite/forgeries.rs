@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use checker::collect::Testimony;
+use checker::collect::BatchClaims;
 use checker::rules;
 use ledger::{RecordedOutcome, Rejection, Transaction};
 use proptest::prelude::*;
@@ -45,7 +45,7 @@ fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Re
 }
 
 /// Whether the batch contains terms or a note that an earlier batch may have committed, or is said to have.
-fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
+fn settles_again(testimony: &BatchClaims, known: &[Transaction]) -> bool {
     let keys = |transaction: &Transaction| {
         let mut open = rules::open_terms(&transaction.body.intent);
         open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
@@ -64,17 +64,17 @@ fn settles_again(testimony: &Testimony, known: &[Transaction]) -> bool {
 }
 
 /// The number of forgeries that the long test generates.
-const LIES: usize = 10_000;
+const FORGERIES: usize = 10_000;
 
 #[test]
 fn the_solver_alone_refutes_a_sample_of_lies_and_no_harmless_change() {
-    assert_refuted(LIES / 20);
+    assert_refuted(FORGERIES / 20);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_solver_alone_refutes_ten_thousand_lies_and_no_harmless_change() {
-    assert_refuted(LIES);
+    assert_refuted(FORGERIES);
 }
 
 fn assert_refuted(count: usize) {

@@ -3,11 +3,11 @@
 use ledger::dependency::ConflictKind;
 use prover::graph::Graph;
 
-use crate::sample_history::{Scene, batch_chunks};
+use crate::sample_history::{SampleHistory, batch_chunks};
 
 #[test]
 fn the_graph_of_a_contended_batch_shows_its_dependencies() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let chunks = batch_chunks(&scene, 1);
     let graph = Graph::of(&chunks[0]).unwrap();
     let node = |name: &str| graph.nodes.iter().find(|node| node.transaction == scene.id(name)).unwrap();

@@ -2,7 +2,7 @@
 
 use prover::export::lemma_files;
 use prover::lemmas::{lemmas, prove};
-use prover::solver::{ObligationSolver, SolverAnswer, SolverSettings};
+use prover::solver::{ObligationSolver, SolverResult, SolverSettings};
 
 use crate::exported::assert_other_solvers_agree;
 
@@ -20,7 +20,7 @@ fn the_hypotheses_of_each_lemma_are_satisfiable_and_none_can_be_dropped() {
         for (index, hypothesis) in lemma.hypotheses.iter().enumerate() {
             let dropped = lemma.formula.assertions.remove(index);
             let answer = solver.decide(&lemma.formula);
-            let is_refuted = matches!(&answer, SolverAnswer::Refuted(violations) if !violations.is_empty());
+            let is_refuted = matches!(&answer, SolverResult::Refuted(violations) if !violations.is_empty());
             assert!(is_refuted, "{} without \"{hypothesis}\": {answer:?}", lemma.name);
             lemma.formula.assertions.insert(index, dropped);
         }

@@ -5,10 +5,10 @@ use checker::{Invariant, Verdict};
 use prover::{Prover, ProverSettings};
 
 use crate::fixture;
-use crate::sample_history::{Lie, Scene, forgeries};
+use crate::sample_history::{Forgery, SampleHistory, forgeries};
 
 /// A prover whose cache has every pattern of the true history, and that never audits.
-fn warm_prover(scene: &Scene) -> Prover {
+fn warm_prover(scene: &SampleHistory) -> Prover {
     let mut prover = Prover::new(ProverSettings { audit_every: 0, ..ProverSettings::default() });
     assert_eq!(by_solver(&mut prover, &scene.honest()), Verdict::Proved);
     prover
@@ -20,7 +20,7 @@ fn by_solver(prover: &mut Prover, chunks: &[checker::Chunk]) -> Verdict {
     verdicts.into_iter().find(|verdict| !verdict.is_proved()).unwrap_or(Verdict::Proved)
 }
 
-fn names_the_culprits(scene: &Scene, lie: &Lie, found: &checker::Counterexample) -> bool {
+fn names_the_culprits(scene: &SampleHistory, lie: &Forgery, found: &checker::Counterexample) -> bool {
     let replaced = |name: &&&str| name.ends_with('*');
     let named = |name: &&str| found.transactions.iter().any(|named| named.id == scene.id(name));
     lie.names.iter().any(|name| replaced(&name)) && !found.transactions.is_empty()
@@ -30,7 +30,7 @@ fn names_the_culprits(scene: &Scene, lie: &Lie, found: &checker::Counterexample)
 
 #[test]
 fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
-    let (scene, mut wrong) = (Scene::new(), Vec::new());
+    let (scene, mut wrong) = (SampleHistory::new(), Vec::new());
     let uncached = Prover::new(ProverSettings { cache_bytes_max: 0, ..ProverSettings::default() });
     for (cache, mut prover) in [("no", uncached), ("a warm", warm_prover(&scene))] {
         for lie in forgeries() {
@@ -49,7 +49,7 @@ fn every_lie_is_refuted_by_the_solver_where_a_chunk_shows_it() {
 
 #[test]
 fn no_lie_is_attested() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let mut prover = warm_prover(&scene);
     for lie in forgeries() {
         let mut replay = fixture::genesis();
@@ -61,7 +61,7 @@ fn no_lie_is_attested() {
 
 #[test]
 fn solver_and_checker_agree_on_what_is_violated() {
-    let (scene, mut prover) = (Scene::new(), warm_prover(&Scene::new()));
+    let (scene, mut prover) = (SampleHistory::new(), warm_prover(&SampleHistory::new()));
     let about_value = [Invariant::Conservation, Invariant::Constraint, Invariant::Admission, Invariant::RealTime];
     for lie in forgeries().into_iter().filter(|lie| about_value.contains(&lie.invariant) && lie.seen_by_solver) {
         match by_solver(&mut prover, &(lie.tell)(&scene)) {

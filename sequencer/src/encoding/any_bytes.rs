@@ -4,7 +4,7 @@
 use super::*;
 
 /// Position of the count of written bytes in a log record.
-const COUNTER: std::ops::Range<usize> = 1..9;
+const WRITTEN_BYTES_RANGE: std::ops::Range<usize> = 1..9;
 
 /// Passes the bytes to every decoder of messages between sequencers and of log records.
 ///
@@ -20,17 +20,17 @@ pub fn any_bytes(bytes: &[u8]) {
     form::<VoteResponse<TypeConfig>>(bytes);
     form::<TransferLeaderRequest<TypeConfig>>(bytes);
     form::<TransferLeaderResponse<TypeConfig>>(bytes);
-    form::<ReadAnswer>(bytes);
+    form::<ReadIndexResponse>(bytes);
     form::<Duration>(bytes);
-    form::<TransferAnswer>(bytes);
+    form::<TransferResponse>(bytes);
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(request) = decode_append(bytes.clone()) {
         assert_eq!(encode_append(&request), bytes);
     }
     if let Ok(record) = decode_record(bytes.clone()) {
         let (again, _) = encode_record(&record.entry, 0);
-        assert_eq!(again.get(COUNTER.end..), bytes.get(COUNTER.end..));
-        assert_eq!(record.written.to_le_bytes().as_slice(), bytes.get(COUNTER).unwrap_or_default());
+        assert_eq!(again.get(WRITTEN_BYTES_RANGE.end..), bytes.get(WRITTEN_BYTES_RANGE.end..));
+        assert_eq!(record.written.to_le_bytes().as_slice(), bytes.get(WRITTEN_BYTES_RANGE).unwrap_or_default());
     }
     if let Ok(request) = decode_transfer(bytes.clone()) {
         assert_eq!(encode_transfer(&request), bytes);

@@ -138,7 +138,7 @@ fn the_encodings_of_other_messages_are_fixed() {
         "01020102000000000000000100000000000000090000000000000000",
     );
     let leader = Leader { id: 2, address: Address::new("n2:7") };
-    golden(ReadAnswer::NotLeader(Some(leader)), "0101010200000000000000040000006e323a37");
+    golden(ReadIndexResponse::NotLeader(Some(leader)), "0101010200000000000000040000006e323a37");
     golden(Duration::from_millis(1500), "01dc05000000000000");
 }
 
@@ -148,7 +148,7 @@ fn the_encoding_of_snapshot_transfers_is_fixed() {
     assert_eq!(hex::encode(applied.encode()), "010200000000000000010000000000000009000000000000006d656d62657273");
     assert_eq!(Applied::decode(&applied.encode()), Some(applied));
     assert_eq!(Applied::decode(&Bytes::from_static(&[VERSION; 24])), None);
-    golden(TransferAnswer::At { file: 3, offset: 4096 }, "0100030000000010000000000000");
+    golden(TransferResponse::ResumeAt { file: 3, offset: 4096 }, "0100030000000010000000000000");
     let transfer = [7; 32];
     for request in [
         TransferRequest::Begin { vote: Vote::new_committed(2, 1), manifest: Bytes::from_static(b"manifest") },
@@ -178,7 +178,7 @@ fn encodings() -> Vec<Bytes> {
         encode::<AppendResult<TypeConfig>>(&Err(AppendError::Conflict { log_id: id(2, 1, 9), hint: None })),
         encode(&Ballot { is_pre_vote: false, is_transfer: true, request: VoteRequest::new(vote, Some(id(2, 1, 9))) }),
         encode(&TransferLeaderRequest::<TypeConfig>::new(vote, 2, None)),
-        encode(&ReadAnswer::NotLeader(Some(Leader { id: 2, address: Address::new("n2:7") }))),
+        encode(&ReadIndexResponse::NotLeader(Some(Leader { id: 2, address: Address::new("n2:7") }))),
         encode_transfer(&TransferRequest::Begin { vote, manifest: Bytes::from_static(b"manifest") }),
         encode_transfer(&TransferRequest::Finish { transfer: [7; 32], vote }),
     ]);

@@ -16,7 +16,7 @@ use crate::config::{Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding;
 
 /// Attempts to read while the log is truncated or purged. These are rare, so one retry would suffice.
-const ATTEMPTS_MAX: u32 = 8;
+const READ_ATTEMPTS_MAX: u32 = 8;
 /// openraft holds about 2,000 committed entries in memory ahead of the state machine, whatever their size. Larger payloads than this
 /// are left out of them, and read again when they are applied.
 const PREFETCHED_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
@@ -27,7 +27,7 @@ pub(crate) struct LogStoreReader {
     pub(super) shared: Arc<LogStoreInner>,
 }
 
-enum Source {
+enum ReadSource {
     Nothing,
     Purged,
     Cache(Vec<RaftEntry>),
@@ -35,17 +35,17 @@ enum Source {
 }
 
 impl LogStoreInner {
-    fn locate(&self, begin: u64, end: u64, bytes_max: usize) -> Source {
+    fn locate(&self, begin: u64, end: u64, bytes_max: usize) -> ReadSource {
         let state = self.state();
         let end = end.min(state.end());
         if begin >= end {
-            Source::Nothing
+            ReadSource::Nothing
         } else if begin < state.begin() {
-            Source::Purged
+            ReadSource::Purged
         } else if begin >= state.cache.first() {
-            Source::Cache(state.cache.read(begin, end, bytes_max))
+            ReadSource::Cache(state.cache.read(begin, end, bytes_max))
         } else {
-            Source::Disk { begin, end: end.min(state.cache.first()), removals: state.removals }
+            ReadSource::Disk { begin, end: end.min(state.cache.first()), removals: state.removals }
         }
     }
 
@@ -53,12 +53,12 @@ impl LogStoreInner {
     /// if the log has any in the range. Fails if the first entry is purged, because the caller would mistake a later
     /// entry for it.
     pub(super) async fn read(self: &Arc<Self>, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..READ_ATTEMPTS_MAX {
             let (begin, end, removals) = match self.locate(begin, end, bytes_max) {
-                Source::Nothing => return Ok(Vec::new()),
-                Source::Purged => return Err(io::Error::other(format!("entry {begin} is purged from the log"))),
-                Source::Cache(entries) => return Ok(entries),
-                Source::Disk { begin, end, removals } => (begin, end, removals),
+                ReadSource::Nothing => return Ok(Vec::new()),
+                ReadSource::Purged => return Err(io::Error::other(format!("entry {begin} is purged from the log"))),
+                ReadSource::Cache(entries) => return Ok(entries),
+                ReadSource::Disk { begin, end, removals } => (begin, end, removals),
             };
             let shared = Arc::clone(self);
             let read = seams::offload(&*self.compute, move || shared.read_disk(begin, end, bytes_max)).await;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// The number of sync durations that are retained. The shortest is reported, so a single stall has no effect.
 const SAMPLES: usize = 3;
 /// How long the samples stay valid, so that an idle node stops reporting a slow disk.
-const LIFETIME: Duration = Duration::from_secs(60);
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct SyncTimes {
@@ -33,7 +33,7 @@ impl SyncTimes {
     }
 
     pub(super) fn sustained(&self) -> Option<Duration> {
-        self.samples.front().filter(|(ended, _)| self.samples.len() == SAMPLES && ended.elapsed() < LIFETIME)?;
+        self.samples.front().filter(|(ended, _)| self.samples.len() == SAMPLES && ended.elapsed() < SAMPLE_LIFETIME)?;
         self.samples.iter().map(|(_, time)| *time).min()
     }
 }

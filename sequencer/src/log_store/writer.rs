@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::{LogStore, LogStoreInner, LogStoreReader, after, stopped};
 use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding::{self, Record};
-use crate::fault::{FatalFault, FatalSwitch};
+use crate::fault::{FatalFault, FatalFaultLatch};
 
 /// A write that is not known to be durable yet.
 pub(super) struct PendingWrite {
@@ -29,12 +29,16 @@ pub(super) struct PendingWrite {
 enum WriteCallback {
     Raft(IOFlushed<TypeConfig>),
     Caller(oneshot::Sender<()>),
-    Nobody,
+    Ignore,
 }
 
 /// Waits for the writes in order and reports them. It ends after the first fault; dropping the queue then tells all
 /// remaining callers that the log has stopped.
-pub(super) async fn report(shared: Arc<LogStoreInner>, mut queue: mpsc::Receiver<PendingWrite>, fatal: FatalSwitch) {
+pub(super) async fn report(
+    shared: Arc<LogStoreInner>,
+    mut queue: mpsc::Receiver<PendingWrite>,
+    fatal: FatalFaultLatch,
+) {
     while let Some(pending) = queue.recv().await {
         if let Err(fault) = pending.durable.await
             && !is_planted(Flaw::SyncErrorSwallowed)
@@ -57,7 +61,7 @@ pub(super) async fn report(shared: Arc<LogStoreInner>, mut queue: mpsc::Receiver
             WriteCallback::Raft(flushed) => flushed.io_completed(Ok(())),
             // if the receiver is gone, openraft is shutting down
             WriteCallback::Caller(caller) => drop(caller.send(())),
-            WriteCallback::Nobody => {}
+            WriteCallback::Ignore => {}
         }
     }
 }
@@ -114,7 +118,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
         let began = Instant::now();
         if is_planted(Flaw::VoteBeforeSync) {
-            self.queue(batch, None, WriteCallback::Nobody).await?;
+            self.queue(batch, None, WriteCallback::Ignore).await?;
         } else {
             self.write_through(batch).await?;
         }
@@ -157,7 +161,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.shared.publish_live_bytes();
         if is_planted(Flaw::AppendBeforeSync) {
             callback.io_completed(Ok(()));
-            return self.queue(batch, Some(end), WriteCallback::Nobody).await;
+            return self.queue(batch, Some(end), WriteCallback::Ignore).await;
         }
         self.queue(batch, Some(end), WriteCallback::Raft(callback)).await
     }
@@ -179,7 +183,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let batch = LogBatch::new().truncate_from(from);
         if is_planted(Flaw::TruncationBeforeSync) {
-            self.queue(batch, None, WriteCallback::Nobody).await?;
+            self.queue(batch, None, WriteCallback::Ignore).await?;
         } else {
             self.write_through(batch).await?;
         }
@@ -215,6 +219,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         self.shared.publish_live_bytes();
         let batch = LogBatch::new().purge_through(log_id.index).put_meta(MetaKey::Purged, encoding::encode(&log_id));
-        self.queue(batch, None, WriteCallback::Nobody).await
+        self.queue(batch, None, WriteCallback::Ignore).await
     }
 }

@@ -19,11 +19,11 @@ use openraft::raft::{
 use seams::{Address, CallError, Method, Transport};
 use tokio::time::{Instant, timeout};
 
-use super::{Waiters, pipeline, rpc_error, unreadable};
+use super::{CommitWaiters, pipeline, rpc_error, unreadable};
 use crate::NodeId;
 use crate::config::{TypeConfig, Vote};
-use crate::contact::Contact;
-use crate::elections::ElectionPace;
+use crate::contact::FollowerContact;
+use crate::elections::ElectionBackoff;
 use crate::encoding::{self, AppendResponse, Ballot, EncodedForm};
 use crate::options::SequencerOptions;
 use crate::snapshot_transfer;
@@ -89,7 +89,7 @@ pub(crate) struct PeerConnection {
     pub(crate) options: Arc<SequencerOptions>,
     pub(crate) state_machine: StateMachine,
     pub(crate) transfers: Transfers,
-    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) waiters: Arc<CommitWaiters>,
     pub(crate) address: Address,
     /// Whether entries are sent in a stream or in single calls.
     pub(crate) pipelined: bool,
@@ -97,8 +97,8 @@ pub(crate) struct PeerConnection {
     pub(crate) reachability: Reachability,
     /// How many log probes were sent as single calls.
     pub(super) probes: u32,
-    pub(super) contact: Arc<Contact>,
-    pub(super) pace: Arc<ElectionPace>,
+    pub(super) contact: Arc<FollowerContact>,
+    pub(super) pace: Arc<ElectionBackoff>,
     pub(super) append_timeout: AppendTimeout,
 }
 

@@ -26,9 +26,9 @@ use crate::config::{LogId, TypeConfig, Vote};
 use crate::encoding;
 
 /// Most messages in flight: the bundles and commit notices of several gateways during a long round trip. The transport limits the bytes.
-const UNANSWERED_MAX: usize = 256;
+const IN_FLIGHT_MESSAGES_MAX: usize = 256;
 /// How long a commit notice is delayed: enough for a client on the local network to get its response and submit again.
-const NOTICE_DELAY: Duration = Duration::from_millis(5);
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type AppendReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
@@ -57,7 +57,7 @@ struct AppendPipeline<'a, S> {
 }
 
 enum PipelineEvent {
-    Answer(Option<Result<Bytes, CallError>>),
+    Response(Option<Result<Bytes, CallError>>),
     Permit(Option<mpsc::OwnedPermit<Bytes>>),
     Request(Option<AppendRequest>),
     NoticeDue,
@@ -116,7 +116,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
             }
             let is_first = self.first.is_some();
             let event = self.event().await;
-            if matches!(event, PipelineEvent::Answer(Some(Ok(_)))) {
+            if matches!(event, PipelineEvent::Response(Some(Ok(_)))) {
                 self.peer.contact.record_progress(self.peer.id);
             }
             // a quiet period may be short, so it does not discard the data that is in flight
@@ -126,15 +126,15 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
                 return Some(Err(rpc_error(&error)));
             }
             match event {
-                PipelineEvent::Answer(Some(Ok(bytes))) if bytes.is_empty() => self.waiting_since = Instant::now(),
-                PipelineEvent::Answer(Some(Ok(bytes))) => {
+                PipelineEvent::Response(Some(Ok(bytes))) if bytes.is_empty() => self.waiting_since = Instant::now(),
+                PipelineEvent::Response(Some(Ok(bytes))) => {
                     self.peer.append_timeout.record(self.waiting_since.elapsed());
                     self.waiting_since = Instant::now();
                     self.unanswered = self.unanswered.saturating_sub(1);
                     return Some(encoding::decode(&bytes).map_err(|error| unreadable(&error)));
                 }
-                PipelineEvent::Answer(Some(Err(error))) => return Some(Err(rpc_error(&error))),
-                PipelineEvent::Answer(None) | PipelineEvent::Permit(None) => return Some(Err(rpc_error(&lost()))),
+                PipelineEvent::Response(Some(Err(error))) => return Some(Err(rpc_error(&error))),
+                PipelineEvent::Response(None) | PipelineEvent::Permit(None) => return Some(Err(rpc_error(&lost()))),
                 PipelineEvent::TimedOut => {
                     self.peer.append_timeout.record(self.waiting_since.elapsed());
                     return Some(Err(rpc_error(&CallError::Timeout)));
@@ -157,11 +157,11 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// request in its stream.
     async fn event(&mut self) -> PipelineEvent {
         let deadline = self.waiting_since + self.peer.append_timeout.current;
-        let may_send = self.unanswered < UNANSWERED_MAX;
-        let notice_due = self.held_since.map_or(deadline, |since| since + NOTICE_DELAY);
+        let may_send = self.unanswered < IN_FLIGHT_MESSAGES_MAX;
+        let notice_due = self.held_since.map_or(deadline, |since| since + COMMIT_NOTICE_DELAY);
         tokio::select! {
             biased;
-            answer = self.incoming.recv() => PipelineEvent::Answer(answer),
+            answer = self.incoming.recv() => PipelineEvent::Response(answer),
             request = next(&mut self.first, &mut self.requests), if self.permit.is_some() && may_send => PipelineEvent::Request(request),
             permit = reserve(self.outgoing.clone()), if self.permit.is_none() && self.outgoing.is_some() => PipelineEvent::Permit(permit),
             () = sleep_until(notice_due), if self.notice.is_some() => PipelineEvent::NoticeDue,
@@ -186,7 +186,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         let since = self.held_since.unwrap_or_else(Instant::now);
         let gap = std::mem::replace(&mut self.entries_sent_at, Instant::now()).elapsed();
         // at this pace, or at half of it, further entries carry the commit before a notice is due
-        let is_steady = since.elapsed() + 2 * gap < NOTICE_DELAY;
+        let is_steady = since.elapsed() + 2 * gap < COMMIT_NOTICE_DELAY;
         let is_held = is_new
             && request.leader_commit.map(|commit| commit.index) < last
             && is_steady
@@ -205,7 +205,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     }
 
     fn send(&mut self, request: &AppendRequest) {
-        assert!(self.unanswered < UNANSWERED_MAX, "the messages in flight are bounded");
+        assert!(self.unanswered < IN_FLIGHT_MESSAGES_MAX, "the messages in flight are bounded");
         let next = request.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
         assert!(
             request.entries.first().is_none_or(|first| first.log_id.index == next),

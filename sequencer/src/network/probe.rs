@@ -14,7 +14,7 @@ use super::PeerConnection;
 use crate::config::TypeConfig;
 
 /// After this many calls, entries use a stream, because the follower is far behind.
-const CALLS_MAX: u32 = 8;
+const PROBE_CALLS_MAX: u32 = 8;
 
 /// Sends the first request of a stream as a single call, if it is a probe.
 pub(super) async fn send(
@@ -22,7 +22,7 @@ pub(super) async fn send(
     request: &AppendEntriesRequest<TypeConfig>,
 ) -> Result<Option<AppendResult<TypeConfig>>, RPCError<TypeConfig>> {
     let follows_older_term = request.prev_log_id.is_some_and(|id| id.leader_id.term < request.vote.leader_id.term);
-    if !follows_older_term || request.entries.is_empty() || peer.probes >= CALLS_MAX {
+    if !follows_older_term || request.entries.is_empty() || peer.probes >= PROBE_CALLS_MAX {
         return Ok(None);
     }
     let result = peer.append(request, None).await;

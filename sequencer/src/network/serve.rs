@@ -9,7 +9,7 @@ use openraft::raft::TransferLeaderRequest;
 use seams::{CallError, Duplex};
 
 use crate::config::TypeConfig;
-use crate::elections::ElectionPace;
+use crate::elections::ElectionBackoff;
 use crate::encoding::{self, AppendResponse, Ballot, EncodedForm, Malformed};
 use crate::sequencer::Sequencer;
 use crate::state_machine::Raft;
@@ -42,7 +42,7 @@ pub(crate) async fn append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError>
     Ok(encoding::encode(&AppendResponse::new(&result, last)))
 }
 
-pub(crate) async fn vote(raft: &Raft, pace: &ElectionPace, body: Bytes) -> Result<Bytes, CallError> {
+pub(crate) async fn vote(raft: &Raft, pace: &ElectionBackoff, body: Bytes) -> Result<Bytes, CallError> {
     let Ballot { is_pre_vote, is_transfer, mut request } = read(&body)?;
     // a successor campaigns in the term after that of the leader that chose it
     let current = raft.metrics().borrow_watched().vote;
@@ -64,7 +64,7 @@ pub(crate) async fn transfer_leader(sequencer: &Sequencer, body: Bytes) -> Resul
 }
 
 /// Serves a stream of entries until either side ends it.
-pub(crate) async fn stream(raft: Raft, pace: Arc<ElectionPace>, duplex: Duplex) {
+pub(crate) async fn stream(raft: Raft, pace: Arc<ElectionBackoff>, duplex: Duplex) {
     let Duplex { outgoing, incoming } = duplex;
     let requests = futures::stream::unfold((incoming, pace), |(mut incoming, pace)| async move {
         let mut message = incoming.recv().await?;

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 const FOLLOWER_WAIT_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct Waiters {
+pub(crate) struct CommitWaiters {
     follower_waited: Mutex<Option<Instant>>,
 }
 
-impl Waiters {
+impl CommitWaiters {
     pub(crate) fn add_follower(&self) {
         *self.follower_waited.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }

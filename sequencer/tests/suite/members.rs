@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::log::MemoryLog;
 use crate::support::machine::FailingOperation;
-use crate::support::threads::Threads;
+use crate::support::threads::ThreadPerJob;
 use crate::support::{ToyCluster, address, eventually, propose, quick, simulate};
 use seams::Method;
 use sequencer::{EntryId, MemberFault, RaftRole, SequencerOptions};
@@ -131,7 +131,7 @@ fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
     simulate(1, async {
         let mut cluster = ToyCluster::with(1, 1, bounded).await;
         cluster.crash(1);
-        cluster.compute = Arc::new(Threads);
+        cluster.compute = Arc::new(ThreadPerJob);
         cluster.start(1).await;
         let machine = Arc::clone(&cluster.nodes[&1].machine);
         machine.slow_snapshots(Duration::from_secs(90));
@@ -153,7 +153,7 @@ fn a_log_that_fills_during_an_older_snapshot_is_shortened_by_the_next() {
     simulate(1, async {
         let mut cluster = ToyCluster::with(1, 1, bounded).await;
         cluster.crash(1);
-        cluster.compute = Arc::new(Threads);
+        cluster.compute = Arc::new(ThreadPerJob);
         cluster.start(1).await;
         cluster.write("first").await;
         let machine = Arc::clone(&cluster.nodes[&1].machine);
@@ -277,7 +277,7 @@ fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
 
 #[test]
 fn a_disk_that_fails_while_a_snapshot_arrives_stops_the_node() {
-    for broken in [FailingOperation::Begin, FailingOperation::Piece] {
+    for broken in [FailingOperation::BeginRestore, FailingOperation::WritePiece] {
         simulate(1, async {
             let mut cluster = ToyCluster::with(1, 3, bounded).await;
             let leader = cluster.leader().await;
@@ -446,11 +446,11 @@ fn both_halves_commit(seed: u64) -> bool {
 }
 
 /// Number of seeds that are tried.
-const SPLIT_SEEDS: u64 = 10;
+const SPLIT_BRAIN_SEEDS: u64 = 10;
 
 #[test]
 fn no_two_majorities_decide_while_the_members_change() {
-    for seed in 0..SPLIT_SEEDS {
+    for seed in 0..SPLIT_BRAIN_SEEDS {
         assert!(!both_halves_commit(seed), "seed {seed}: invariant 5: two diverging logs were committed");
     }
 }
@@ -460,7 +460,7 @@ fn no_two_majorities_decide_while_the_members_change() {
 #[test]
 fn planted_bugs_are_found_here() {
     flaws::plant(Some(flaws::Flaw::MembersInOneStep));
-    let found = (0..SPLIT_SEEDS).find(|seed| both_halves_commit(*seed));
+    let found = (0..SPLIT_BRAIN_SEEDS).find(|seed| both_halves_commit(*seed));
     flaws::plant(None);
     let found = found.expect("it is found: invariant 5");
     let flaw = flaws::Flaw::MembersInOneStep;
@@ -469,5 +469,5 @@ fn planted_bugs_are_found_here() {
         flaw.sentence(),
         found + 1
     );
-    assert!((0..SPLIT_SEEDS).all(|seed| !both_halves_commit(seed)), "without it nothing is found");
+    assert!((0..SPLIT_BRAIN_SEEDS).all(|seed| !both_halves_commit(seed)), "without it nothing is found");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::support::log::{LogDisk, MemoryLog};
-use crate::support::machine::{MachineDisk, Toy};
+use crate::support::machine::{MachineDisk, ToyMachine};
 use crate::support::{ToyCluster, address, eventually, simulate};
 use sequencer::{Applied, Machine, SuccessionFault, bootstrap_after};
 
@@ -13,7 +13,7 @@ fn copied(cluster: &ToyCluster) -> (MachineDisk, Applied) {
     let machine = &cluster.nodes[&1].machine;
     machine.snapshot().unwrap();
     let (_, disk) = cluster.disks[&1].clone();
-    let reached = Toy::open(&disk).applied().unwrap().unwrap();
+    let reached = ToyMachine::open(&disk).applied().unwrap().unwrap();
     (disk, reached)
 }
 
@@ -34,7 +34,7 @@ fn a_restored_cluster_continues_the_old_order_and_accepts_members() {
             let log = MemoryLog::open(&log_disk, Duration::from_millis(1));
             let begun = bootstrap_after(&*log, &reached, 4, address(4)).await.unwrap();
             drop(log);
-            Toy::open(&machine_disk).adopt(begun.clone());
+            ToyMachine::open(&machine_disk).adopt(begun.clone());
             assert_eq!((begun.last.index, begun.last.node), (reached.last.index + 1, 4));
             assert!(begun.last.term > reached.last.term);
             cluster.disks.insert(4, (log_disk, machine_disk));

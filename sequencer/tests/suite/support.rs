@@ -24,8 +24,8 @@ use sequencer::{
 use tokio::time::{Instant, sleep, timeout};
 
 use self::log::{LogDisk, MemoryLog};
-use self::machine::{MachineDisk, Toy};
-use self::network::{Hub, ToyTransport};
+use self::machine::{MachineDisk, ToyMachine};
+use self::network::{ToyNetwork, ToyTransport};
 
 /// Runs a test in its own runtime, with virtual time and with randomness from the seed.
 pub fn simulate<T>(seed: u64, test: impl Future<Output = T>) -> T {
@@ -41,9 +41,9 @@ pub fn simulate<T>(seed: u64, test: impl Future<Output = T>) -> T {
 
 /// A deterministic entropy source derived from a seed.
 #[derive(Debug)]
-pub struct Seeded(AtomicU64);
+pub struct SeededEntropy(AtomicU64);
 
-impl Entropy for Seeded {
+impl Entropy for SeededEntropy {
     fn fill(&self, buffer: &mut [u8]) {
         for byte in buffer {
             let drawn = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
@@ -55,12 +55,12 @@ impl Entropy for Seeded {
 pub struct ToyNode {
     pub group: TaskGroup,
     pub sequencer: Sequencer,
-    pub machine: Arc<Toy>,
+    pub machine: Arc<ToyMachine>,
 }
 
 /// A simulated cluster: its nodes, their disks, and the network between them.
 pub struct ToyCluster {
-    pub hub: Arc<Hub>,
+    pub hub: Arc<ToyNetwork>,
     pub nodes: BTreeMap<NodeId, ToyNode>,
     pub disks: BTreeMap<NodeId, (LogDisk, MachineDisk)>,
     pub options: fn(NodeId) -> SequencerOptions,
@@ -94,7 +94,7 @@ impl ToyCluster {
     }
 
     pub async fn with(seed: u64, count: u64, options: fn(NodeId) -> SequencerOptions) -> Self {
-        let hub = Arc::new(Hub::default());
+        let hub = Arc::new(ToyNetwork::default());
         let compute = Arc::new(Inline);
         let mut cluster = ToyCluster { hub, nodes: BTreeMap::new(), disks: BTreeMap::new(), options, compute, seed };
         for id in 1..=count {
@@ -113,14 +113,14 @@ impl ToyCluster {
         let dependencies = SequencerDependencies {
             transport: Arc::new(ToyTransport { hub: Arc::clone(&self.hub), me: address(id) }),
             compute: Arc::clone(&self.compute),
-            entropy: Arc::new(Seeded(AtomicU64::new(self.seed))),
+            entropy: Arc::new(SeededEntropy(AtomicU64::new(self.seed))),
         };
         let group = TaskGroup::new();
-        let machine = Toy::open(&machine_disk);
+        let machine = ToyMachine::open(&machine_disk);
         let options = (self.options)(id);
         let start = async {
             let log = MemoryLog::open(&log_disk, Duration::from_millis(1));
-            let machine: Arc<dyn sequencer::Machine> = Arc::<Toy>::clone(&machine);
+            let machine: Arc<dyn sequencer::Machine> = Arc::<ToyMachine>::clone(&machine);
             Sequencer::start(options, dependencies, log, machine).await
         };
         let sequencer = group.scope(start).await.unwrap();

@@ -61,7 +61,7 @@ pub(super) enum CallFault {
     /// announcements outlive their validators by some seconds.
     OtherValidator(Party),
     /// The validator's certificate or rejection reasons are invalid.
-    Wrong(String),
+    InvalidReply(String),
 }
 
 /// Sends the request to the validator at `to`. `validator` is the expected key; with `None`, any key is accepted.
@@ -105,12 +105,12 @@ fn verify_reply(reply: &[u8], request: &EncodedRequest, validator: Option<Party>
     let certificate = std::slice::from_ref(&reply.certificate);
     single_validator.admit(&request.digest, request.transactions, certificate).map_err(wrong)?;
     if !reply.is_consistent() {
-        return Err(CallFault::Wrong("its reasons do not match the verdicts that it signed".to_owned()));
+        return Err(CallFault::InvalidReply("its reasons do not match the verdicts that it signed".to_owned()));
     }
     let (certificate, rejections) = reply.into_parts();
     Ok(VerifiedReply { certificate, rejections })
 }
 
 fn wrong(fault: CertificateFault) -> CallFault {
-    CallFault::Wrong(fault.to_string())
+    CallFault::InvalidReply(fault.to_string())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Number of latency samples retained: enough for a meaningful 95th percentile, and few enough to follow a change of
 /// load within seconds.
-const WINDOW: usize = 32;
+const SAMPLES_MAX: usize = 32;
 
 /// The latest latencies of one instance.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct Latencies {
 
 impl Latencies {
     pub(super) fn record(&mut self, latency: Duration) {
-        if self.recent.len() == WINDOW {
+        if self.recent.len() == SAMPLES_MAX {
             self.recent.pop_front();
         }
         self.recent.push_back(latency);
@@ -77,10 +77,10 @@ mod tests {
     #[test]
     fn old_latencies_are_forgotten() {
         let mut latencies = Latencies::default();
-        for _ in 0..WINDOW {
+        for _ in 0..SAMPLES_MAX {
             latencies.record(Duration::from_secs(1));
         }
-        for _ in 0..WINDOW {
+        for _ in 0..SAMPLES_MAX {
             latencies.record(Duration::from_millis(5));
         }
         assert_eq!(latencies.p95(), Some(Duration::from_millis(5)));

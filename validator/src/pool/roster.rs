@@ -46,11 +46,11 @@ const REFUSALS_MAX: u32 = 8;
 
 /// The maximum back-off after a validator refuses a bundle as overloaded. The default below applies if the refusal
 /// gives no retry delay.
-const BUSY_MAX: Duration = Duration::from_secs(1);
-const BUSY_DEFAULT: Duration = Duration::from_millis(50);
+const BUSY_BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BUSY_BACKOFF_DEFAULT: Duration = Duration::from_millis(50);
 
 /// The longest round trip at which an instance counts as being in the same region.
-const NEARBY: Duration = Duration::from_millis(15);
+const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
 /// Interval between measurements of an instance's round-trip time. An instance is measured only if none of its recent
 /// responses was fast.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -146,16 +146,16 @@ pub(super) struct Reservation {
 /// The result of choosing a validator.
 #[derive(Debug)]
 pub(super) enum Selection {
-    Take(Reservation),
+    Reserved(Reservation),
     /// All usable validators are at capacity. If they refused calls, contains the earliest time to retry.
     Wait(Option<Instant>),
     /// No validator is usable.
-    Nobody,
+    NoneUsable,
 }
 
 /// Validators and instances to exclude from the choice for a bundle.
 #[derive(Debug)]
-pub(super) struct Excluded<'a> {
+pub(super) struct Exclusions<'a> {
     /// Instances to which the bundle was already sent.
     pub(super) asked: &'a BTreeSet<Instance>,
     /// Validators from which another response would not help.
@@ -170,7 +170,7 @@ pub(super) struct Excluded<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SelectionReason {
     /// The bundle needs another certificate.
-    Need,
+    CertificateNeeded,
     /// Another validator is slow. Such a hedge uses at most half of an instance's capacity, so that one slow
     /// validator cannot take the others' capacity away from normal work.
     Hedge,
@@ -216,7 +216,7 @@ impl InstanceState {
     fn distance(&self) -> Duration {
         let Some(measured) = self.round_trips.shortest() else { return Duration::ZERO };
         let shortest = self.latencies.shortest().map_or(measured, |bundle| bundle.min(measured));
-        if shortest > NEARBY { shortest } else { Duration::ZERO }
+        if shortest > NEARBY_ROUND_TRIP_MAX { shortest } else { Duration::ZERO }
     }
 
     fn in_flight(&self, options: &PoolOptions) -> usize {
@@ -262,17 +262,17 @@ impl Roster {
         &self,
         options: &PoolOptions,
         set: &ValidatorSet,
-        excluded: &Excluded<'_>,
+        excluded: &Exclusions<'_>,
         purpose: SelectionReason,
         now: Instant,
         draw: u64,
     ) -> Selection {
         let usable: Vec<(&Instance, &InstanceState)> = self.usable(set, excluded).collect();
         if usable.is_empty() {
-            return Selection::Nobody;
+            return Selection::NoneUsable;
         }
         let load_max = match purpose {
-            SelectionReason::Need => options.in_flight_max,
+            SelectionReason::CertificateNeeded => options.in_flight_max,
             SelectionReason::Hedge => options.in_flight_max.div_ceil(2),
         };
         let with_capacity = || {
@@ -282,21 +282,22 @@ impl Roster {
                 .filter(|(load, ..)| *load < load_max)
         };
         let nearest = with_capacity().map(|(.., member)| member.distance()).min().unwrap_or_default();
-        let near = || with_capacity().filter(|(.., member)| member.distance() <= nearest + NEARBY);
+        let near = || with_capacity().filter(|(.., member)| member.distance() <= nearest + NEARBY_ROUND_TRIP_MAX);
         let fewest = near().map(|(load, ..)| load).min();
         let tied: Vec<_> = near().filter(|(load, ..)| Some(*load) == fewest).collect();
         let chosen = random_index(draw, tied.len()).and_then(|winner| tied.get(winner));
         let permit = chosen.and_then(|(_, _, member)| Arc::clone(&member.permits).try_acquire_owned().ok());
         match (chosen, permit) {
             (Some((_, instance, _)), Some(permit)) => {
-                Selection::Take(Reservation { instance: (*instance).clone(), permit })
+                Selection::Reserved(Reservation { instance: (*instance).clone(), permit })
             }
             _ => Selection::Wait(usable.iter().map(|(_, member)| member.busy_until).filter(|until| *until > now).min()),
         }
     }
 
     pub(super) fn capacity(&self, options: &PoolOptions, set: &ValidatorSet) -> PoolCapacity {
-        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
+        let nobody =
+            Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
         let loads = || self.usable(set, &nobody).map(|(_, member)| member.in_flight(options));
         let required = usize::from(set.required.max(1));
         PoolCapacity { at_once: loads().count() / required, idle: loads().filter(|load| *load == 0).count() / required }
@@ -304,8 +305,12 @@ impl Roster {
 
     /// Whether there are usable validators, and all are in other regions.
     pub(super) fn are_all_distant(&self, set: &ValidatorSet) -> bool {
-        let nobody = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
-        self.usable(set, &nobody).map(|(_, member)| member.distance()).min().is_some_and(|nearest| nearest > NEARBY)
+        let nobody =
+            Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
+        self.usable(set, &nobody)
+            .map(|(_, member)| member.distance())
+            .min()
+            .is_some_and(|nearest| nearest > NEARBY_ROUND_TRIP_MAX)
     }
 
     /// The instances whose distance has to be measured now.
@@ -314,7 +319,7 @@ impl Roster {
         for (instance, member) in &mut self.members {
             let is_usable =
                 member.is_healthy() && !member.is_standby() && !self.faulty.contains_key(&instance.validator);
-            if is_usable && member.measure_due <= now && member.latencies.shortest() > Some(NEARBY) {
+            if is_usable && member.measure_due <= now && member.latencies.shortest() > Some(NEARBY_ROUND_TRIP_MAX) {
                 member.measure_due = now + MEASURE_INTERVAL;
                 due.push(instance.clone());
             }
@@ -331,7 +336,7 @@ impl Roster {
     fn usable<'a>(
         &'a self,
         set: &'a ValidatorSet,
-        excluded: &'a Excluded<'_>,
+        excluded: &'a Exclusions<'_>,
     ) -> impl Iterator<Item = (&'a Instance, &'a InstanceState)> {
         self.members.iter().filter(move |(instance, member)| {
             let is_excluded_standby = excluded.standbys && member.is_standby();
@@ -348,7 +353,7 @@ impl Roster {
     }
 
     /// Returns the time after which a response counts as late, so that the request is hedged.
-    pub(super) fn late_after(&self, options: &PoolOptions, excluded: &Excluded<'_>) -> Duration {
+    pub(super) fn late_after(&self, options: &PoolOptions, excluded: &Exclusions<'_>) -> Duration {
         let healthy = self.members.values().filter(|it| it.is_healthy() && !(excluded.standbys && it.is_standby()));
         let p95_of_each = healthy.filter_map(|member| member.latencies.p95());
         late_after(p95_of_each, options.hedge_delay_min, options.hedge_delay_max)
@@ -375,7 +380,7 @@ impl Roster {
         let Some(member) = self.members.get_mut(instance) else { return };
         member.refused += 1;
         member.refusals = member.refusals.saturating_add(1);
-        member.busy_until = now + retry_after.unwrap_or(BUSY_DEFAULT).min(BUSY_MAX);
+        member.busy_until = now + retry_after.unwrap_or(BUSY_BACKOFF_DEFAULT).min(BUSY_BACKOFF_MAX);
         if member.refusals >= REFUSALS_MAX && member.is_healthy() {
             member.refusals = 0;
             member.put_on_probation(options, now, "it refuses every bundle as overloaded", draw);
@@ -437,7 +442,7 @@ impl Roster {
     fn check_may_join(&self, options: &PoolOptions, validator: Party, unix_ms: u64) -> Result<(), AnnouncementFault> {
         let unknown = self.members.keys().filter(|instance| !self.keys.contains(&instance.validator)).count();
         if !self.keys.contains(&validator) && unknown >= UNKNOWN_KEYS_MAX {
-            return Err(AnnouncementFault::TooManyUnknown(validator));
+            return Err(AnnouncementFault::TooManyUnknownKeys(validator));
         }
         let instances = self.members.iter().filter(|(instance, _)| instance.validator == validator);
         let announced = instances.clone().filter_map(|(_, member)| match member.lease {
@@ -446,7 +451,7 @@ impl Roster {
         });
         let lease_ms = u64::try_from(options.announcement_lease.as_millis()).unwrap_or(u64::MAX);
         if announced.max().is_some_and(|newest| unix_ms.saturating_add(lease_ms) < newest) {
-            return Err(AnnouncementFault::Overtaken(validator));
+            return Err(AnnouncementFault::Stale(validator));
         }
         if instances.count() >= INSTANCES_MAX {
             return Err(AnnouncementFault::TooManyInstances(validator));
@@ -505,7 +510,7 @@ impl Roster {
         draw: u64,
     ) {
         let Instance { validator, address } = instance;
-        if let Err(CallFault::Wrong(reason)) = &answer {
+        if let Err(CallFault::InvalidReply(reason)) = &answer {
             self.mark_faulty(validator, reason);
         }
         let Some(member) = self.members.get_mut(instance) else { return };
@@ -522,7 +527,7 @@ impl Roster {
             Err(CallFault::OtherValidator(other)) => {
                 member.put_on_probation(options, now, &answered_by_another(&other), draw);
             }
-            Err(CallFault::Failed(reason) | CallFault::Wrong(reason)) => {
+            Err(CallFault::Failed(reason) | CallFault::InvalidReply(reason)) => {
                 member.put_on_probation(options, now, &reason, draw);
             }
         }

@@ -15,13 +15,13 @@ use seams::{offload, tasks};
 use tokio::time::{Instant, sleep_until};
 
 use super::call::{self, CallFault, EncodedRequest, VerifiedReply};
-use super::roster::{Excluded, Instance, Reservation, Selection, SelectionReason};
-use super::{Certified, PoolFault, PoolInner};
+use super::roster::{Exclusions, Instance, Reservation, Selection, SelectionReason};
+use super::{CertifiedBundle, PoolFault, PoolInner};
 use crate::check::BundleVerdicts;
 
 type InstanceReply = (Instance, Result<VerifiedReply, CallFault>);
 
-pub(super) struct Round {
+pub(super) struct CertificationRound {
     inner: Arc<PoolInner>,
     bundle: Bytes,
     layout: Arc<BundleLayout>,
@@ -44,15 +44,15 @@ pub(super) struct Round {
 /// The next step after all useful calls have been made.
 enum NextStep {
     /// Wait for responses.
-    Answers,
+    AwaitResponses,
     /// Wait for responses or free capacity. Capacity may become free at the given time, or whenever the pool reports a
     /// change.
-    Capacity(Option<Instant>),
+    AwaitCapacity(Option<Instant>),
     /// Too few validators are usable.
-    TooFew,
+    TooFewValidators,
 }
 
-impl Round {
+impl CertificationRound {
     pub(super) fn new(
         inner: Arc<PoolInner>,
         bundle: Bytes,
@@ -78,7 +78,7 @@ impl Round {
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Certified, PoolFault> {
+    pub(super) async fn run(mut self) -> Result<CertifiedBundle, PoolFault> {
         let inner = Arc::clone(&self.inner);
         let deadline = Instant::now() + inner.options.certify_timeout;
         while self.found.len() < self.required {
@@ -87,12 +87,12 @@ impl Round {
             tokio::pin!(changed);
             let next_step = self.ask();
             let (retry_at, listening) = match next_step {
-                NextStep::TooFew => {
+                NextStep::TooFewValidators => {
                     self.fall_back().await?;
                     continue;
                 }
-                NextStep::Answers => (None, false),
-                NextStep::Capacity(until) => (until, true),
+                NextStep::AwaitResponses => (None, false),
+                NextStep::AwaitCapacity(until) => (until, true),
             };
             let now = Instant::now();
             let late = self.open.values().copied().filter(|late_at| *late_at > now).min();
@@ -105,7 +105,7 @@ impl Round {
                 () = sleep_until(wake) => {
                     if Instant::now() >= deadline {
                         let waited = inner.options.certify_timeout;
-                        return Err(PoolFault::Late { found: self.found.len(), required: self.required, waited });
+                        return Err(PoolFault::TimedOut { found: self.found.len(), required: self.required, waited });
                     }
                 }
             }
@@ -118,7 +118,7 @@ impl Round {
         loop {
             let now = Instant::now();
             if self.validators(|late_at| late_at > now).len() >= self.required {
-                return NextStep::Answers;
+                return NextStep::AwaitResponses;
             }
             let had_or_asked = self.validators(|_| true);
             let covered = had_or_asked.len() >= self.required;
@@ -126,9 +126,9 @@ impl Round {
             // slow
             let (purpose, validators) = match covered {
                 true => (SelectionReason::Hedge, self.found.keys().copied().collect()),
-                false => (SelectionReason::Need, had_or_asked),
+                false => (SelectionReason::CertificateNeeded, had_or_asked),
             };
-            let excluded = Excluded {
+            let excluded = Exclusions {
                 asked: &self.asked,
                 validators,
                 standbys: !self.uses_standbys,
@@ -137,7 +137,7 @@ impl Round {
             let draw = self.inner.draw();
             let mut roster = self.inner.roster();
             match roster.choose(&self.inner.options, &self.set, &excluded, purpose, now, draw) {
-                Selection::Take(reservation) => {
+                Selection::Reserved(reservation) => {
                     let late_at = now + roster.late_after(&self.inner.options, &excluded);
                     if purpose == SelectionReason::Hedge {
                         roster.metrics.hedges += 1;
@@ -145,9 +145,9 @@ impl Round {
                     drop(roster);
                     self.call(reservation, late_at);
                 }
-                Selection::Wait(until) => return NextStep::Capacity(until),
-                Selection::Nobody if covered => return NextStep::Answers,
-                Selection::Nobody => return NextStep::TooFew,
+                Selection::Wait(until) => return NextStep::AwaitCapacity(until),
+                Selection::NoneUsable if covered => return NextStep::AwaitResponses,
+                Selection::NoneUsable => return NextStep::TooFewValidators,
             }
         }
     }
@@ -197,7 +197,9 @@ impl Round {
             Err(CallFault::Busy(_)) => {
                 self.asked.remove(&instance);
             }
-            Err(CallFault::Failed(_) | CallFault::Outdated | CallFault::OtherValidator(_) | CallFault::Wrong(_)) => {}
+            Err(
+                CallFault::Failed(_) | CallFault::Outdated | CallFault::OtherValidator(_) | CallFault::InvalidReply(_),
+            ) => {}
         }
     }
 
@@ -209,7 +211,7 @@ impl Round {
         let expected = validators.len() + usize::from(can_fall_back);
         if expected < self.required {
             let excluded =
-                Excluded { asked: &self.asked, validators, standbys: false, outdated: self.request.uses_policies };
+                Exclusions { asked: &self.asked, validators, standbys: false, outdated: self.request.uses_policies };
             let found = expected + self.inner.roster().usable_validators(&self.set, &excluded);
             if found < self.required {
                 return Err(PoolFault::TooFewValidators { found, required: self.required });
@@ -254,13 +256,13 @@ impl Round {
         });
     }
 
-    fn finish(self) -> Certified {
+    fn finish(self) -> CertifiedBundle {
         if self.uses_standbys {
             self.inner.roster().metrics.standby_bundles += 1;
         }
         let rejections = self.found.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();
         assert!(self.found.values().all(|verified| verified.rejections == rejections), "the certificates agree");
         let certificates = self.found.into_values().map(|verified| verified.certificate).collect();
-        Certified { certificates, rejections }
+        CertifiedBundle { certificates, rejections }
     }
 }

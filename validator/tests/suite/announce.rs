@@ -111,7 +111,7 @@ async fn a_replayed_announcement_does_not_restore_a_validators_old_address() {
         announce_at(&there, 1_000 + 2_000 * second).unwrap();
     }
     // replay an announcement from before the validator moved
-    assert!(matches!(announce_at(&here, 1_000), Err(AnnouncementFault::Overtaken(_))));
+    assert!(matches!(announce_at(&here, 1_000), Err(AnnouncementFault::Stale(_))));
     assert_eq!(pool.status().iter().map(|status| &status.address).collect::<Vec<_>>(), [&there]);
     announce_at(&here, 14_000).unwrap();
     assert_eq!(pool.status().len(), 2);

@@ -5,7 +5,7 @@ use ledger::parallel::Serial;
 use ledger::rejection::Rejection;
 use proptest::prelude::*;
 use seams::{Inline, ThreadPool};
-use validator::check::{Cores, validate_bundle, validate_in_slices};
+use validator::check::{ParallelCompute, validate_bundle, validate_in_slices};
 
 use crate::support::{MemberKind, bundle, identity};
 
@@ -17,9 +17,9 @@ fn codes(submissions: &[Vec<MemberKind>]) -> Vec<Option<u16>> {
 
 #[test]
 fn every_member_has_its_own_reason() {
-    use MemberKind::{FalseSignature, Garbage, Good, OtherCluster, Unsigned};
+    use MemberKind::{Garbage, InvalidSignature, OtherCluster, Unsigned, Valid};
     let submissions =
-        [vec![Good], vec![Garbage], vec![FalseSignature], vec![Unsigned], vec![OtherCluster], vec![Good, Good]];
+        [vec![Valid], vec![Garbage], vec![InvalidSignature], vec![Unsigned], vec![OtherCluster], vec![Valid, Valid]];
     let (bytes, layout) = bundle(&submissions);
     let verdicts = validate_bundle(&bytes, &layout, &identity(), &Limits::V1, &Inline);
     let names: Vec<&str> =
@@ -33,8 +33,8 @@ fn every_member_has_its_own_reason() {
 
 #[test]
 fn a_group_with_a_malformed_member_is_rejected_as_a_whole() {
-    use MemberKind::{Garbage, Good};
-    let (bytes, layout) = bundle(&[vec![Good], vec![Good, Garbage, Good, Garbage], vec![Good]]);
+    use MemberKind::{Garbage, Valid};
+    let (bytes, layout) = bundle(&[vec![Valid], vec![Valid, Garbage, Valid, Garbage], vec![Valid]]);
     let verdicts = validate_bundle(&bytes, &layout, &identity(), &Limits::V1, &Inline);
     let rejected_with_group = Err(Rejection::GroupMemberRejected { member: 1, code: 100 });
     let malformed = Err(Rejection::Malformed {});
@@ -51,8 +51,8 @@ fn an_empty_bundle_has_no_verdicts() {
 
 fn any_kind() -> impl Strategy<Value = MemberKind> {
     prop_oneof![
-        20 => Just(MemberKind::Good),
-        2 => Just(MemberKind::FalseSignature),
+        20 => Just(MemberKind::Valid),
+        2 => Just(MemberKind::InvalidSignature),
         1 => Just(MemberKind::Unsigned),
         1 => Just(MemberKind::OtherCluster),
         1 => Just(MemberKind::Garbage),
@@ -87,7 +87,7 @@ proptest! {
             let pool = ThreadPool::new(threads).unwrap();
             prop_assert_eq!(&validate_bundle(&bytes, &layout, &identity, &limits, &pool), &expected);
             for slice in [1, 2, slice] {
-                let found = validate_in_slices(&bytes, &layout, &identity, &limits, &Cores(&pool), slice);
+                let found = validate_in_slices(&bytes, &layout, &identity, &limits, &ParallelCompute(&pool), slice);
                 prop_assert_eq!(&found, &expected, "{} threads, slices of {}", threads, slice);
             }
         }

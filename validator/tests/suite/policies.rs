@@ -31,7 +31,7 @@ fn under_policy(keys: u8) -> Vec<u8> {
 }
 
 fn ordinary() -> Vec<u8> {
-    submission(0, &[MemberKind::Good]).remove(0)
+    submission(0, &[MemberKind::Valid]).remove(0)
 }
 
 async fn certifiers(pool: &ValidatorPool, set: &ValidatorSet, transaction: Vec<u8>) -> Result<Vec<Party>, PoolFault> {

@@ -12,7 +12,7 @@ use seams::{Compute, Inline, Method, Service, TaskGroup};
 use tokio::time::{Instant, sleep};
 use validator::message::{ValidateReply, ValidateRequest};
 use validator::{
-    Certified, PolicyWork, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool, ValidatorService,
+    CertifiedBundle, PolicyWork, PoolCapacity, PoolFault, PoolOptions, ServiceOptions, ValidatorPool, ValidatorService,
     ValidatorState,
 };
 
@@ -21,7 +21,7 @@ use crate::support::{
     party, pool, pool_with, service, set, small_bundle,
 };
 
-async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<Certified, PoolFault> {
+async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<CertifiedBundle, PoolFault> {
     let (bundle, layout) = small_bundle();
     let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, set).await?;
     // replicas must accept everything that the pool returns
@@ -194,8 +194,8 @@ async fn calls_that_fail_together_are_one_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
-    type Lie = (&'static str, fn(&mut ValidateReply), &'static str);
-    let forgeries: [Lie; 6] = [
+    type Forgery = (&'static str, fn(&mut ValidateReply), &'static str);
+    let forgeries: [Forgery; 6] = [
         (
             "a signature that is not its own",
             |reply| reply.certificate.signature = Signature::from_bytes([9; 64]),
@@ -422,7 +422,7 @@ async fn certification_times_out() {
     network.change(&address(1), |endpoint| endpoint.hangs = true);
     let began = Instant::now();
     let late = certify(&pool, &set(1, 2, &[1, 2, 200])).await;
-    assert_eq!(late, Err(PoolFault::Late { found: 1, required: 2, waited: certify_timeout }));
+    assert_eq!(late, Err(PoolFault::TimedOut { found: 1, required: 2, waited: certify_timeout }));
     assert_eq!(began.elapsed(), certify_timeout);
 }
 
@@ -458,7 +458,7 @@ enum PoolEvent {
     Join(u8),
     Leave(u8),
     Hang(u8),
-    Lie(u8),
+    FalsifyVerdicts(u8),
     Bundles(u8),
     Wait(u16),
 }
@@ -469,7 +469,7 @@ fn any_event() -> impl Strategy<Value = PoolEvent> {
         3 => validator().prop_map(PoolEvent::Join),
         2 => validator().prop_map(PoolEvent::Leave),
         1 => validator().prop_map(PoolEvent::Hang),
-        1 => validator().prop_map(PoolEvent::Lie),
+        1 => validator().prop_map(PoolEvent::FalsifyVerdicts),
         6 => (1_u8..20).prop_map(PoolEvent::Bundles),
         2 => (1_u16..3_000).prop_map(PoolEvent::Wait),
     ]
@@ -488,7 +488,7 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
             }
             PoolEvent::Leave(number) => network.place(&address(number), Arc::new(GarbageService)),
             PoolEvent::Hang(number) => network.change(&address(number), |endpoint| endpoint.hangs = true),
-            PoolEvent::Lie(number) => {
+            PoolEvent::FalsifyVerdicts(number) => {
                 // keep the Byzantine validators fewer than the required certificates, or they could certify anything
                 if liars.contains(&number) || liars.len() + 1 < usize::from(required) {
                     liars.insert(number);
@@ -508,7 +508,7 @@ async fn run_events(events: Vec<PoolEvent>, required: u16) {
     for bundle in certifying {
         match bundle.await.unwrap() {
             Ok(_) | Err(PoolFault::TooFewValidators { .. }) => {}
-            Err(late @ PoolFault::Late { .. }) => panic!("{late}"),
+            Err(late @ PoolFault::TimedOut { .. }) => panic!("{late}"),
         }
     }
     sleep(Duration::from_secs(10)).await;
@@ -568,9 +568,9 @@ async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certifica
 
 /// Counts the jobs and parallel loops that are given to other threads.
 #[derive(Debug, Default)]
-struct CountedJobs(AtomicUsize);
+struct CountingCompute(AtomicUsize);
 
-impl Compute for CountedJobs {
+impl Compute for CountingCompute {
     fn execute(&self, job: Box<dyn FnOnce() + Send>) {
         self.0.fetch_add(1, Ordering::Relaxed);
         job();
@@ -584,7 +584,7 @@ impl Compute for CountedJobs {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
-    let jobs = Arc::new(CountedJobs::default());
+    let jobs = Arc::new(CountingCompute::default());
     let options = PoolOptions { local_bytes_max: usize::MAX, ..options() };
     let entropy = Arc::new(SeededEntropy::default());
     let pool = ValidatorPool::new(options, network(&[1]), jobs.clone(), identity(), local_key(), entropy);
@@ -593,7 +593,7 @@ async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
     set.keys.insert(local_key().party());
     certify(&pool, &set).await.unwrap();
     for (transactions, offloaded) in [(3, 0), (100, 2)] {
-        let (bundle, layout) = bundle(&vec![vec![MemberKind::Good]; transactions]);
+        let (bundle, layout) = bundle(&vec![vec![MemberKind::Valid]; transactions]);
         let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await.unwrap();
         assert_eq!(certified.certificates[0].validator, local_key().party());
         assert_eq!(set.admit(&layout.digest(), transactions, &certified.certificates).unwrap().passed(0), Some(true));

@@ -87,7 +87,7 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     let small = ValidateRequest { epoch: 0, bundle: small_bundle().0, uses_policies: false }.encode();
     assert!(poll!(Box::pin(service.validate(small))).is_ready(), "a small bundle needs no other thread");
     let request =
-        ValidateRequest { epoch: 0, bundle: bundle(&vec![vec![MemberKind::Good]; 100]).0, uses_policies: false }
+        ValidateRequest { epoch: 0, bundle: bundle(&vec![vec![MemberKind::Valid]; 100]).0, uses_policies: false }
             .encode();
     let mut first = Box::pin(service.validate(request.clone()));
     let mut second = Box::pin(service.validate(request.clone()));

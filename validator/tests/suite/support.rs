@@ -60,8 +60,8 @@ fn signed(body: Body) -> Transaction {
 /// Selects whether a test transaction is valid or has a particular defect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MemberKind {
-    Good,
-    FalseSignature,
+    Valid,
+    InvalidSignature,
     Unsigned,
     OtherCluster,
     Garbage,
@@ -84,8 +84,8 @@ pub(crate) fn submission(first_nonce: u64, kinds: &[MemberKind]) -> Vec<Vec<u8>>
 fn encode(body: Body, kind: MemberKind) -> Vec<u8> {
     let mut transaction = signed(body);
     match kind {
-        MemberKind::Good | MemberKind::OtherCluster => transaction.encode(),
-        MemberKind::FalseSignature => {
+        MemberKind::Valid | MemberKind::OtherCluster => transaction.encode(),
+        MemberKind::InvalidSignature => {
             transaction.signatures = vec![Signature::from_bytes([7; 64])];
             transaction.encode()
         }
@@ -109,7 +109,7 @@ pub(crate) fn bundle(submissions: &[Vec<MemberKind>]) -> (Bytes, Arc<BundleLayou
 
 /// Three transactions. The signature of the second is invalid.
 pub(crate) fn small_bundle() -> (Bytes, Arc<BundleLayout>) {
-    bundle(&[vec![MemberKind::Good], vec![MemberKind::FalseSignature], vec![MemberKind::Good]])
+    bundle(&[vec![MemberKind::Valid], vec![MemberKind::InvalidSignature], vec![MemberKind::Valid]])
 }
 
 /// A deterministic pseudo-random entropy source.

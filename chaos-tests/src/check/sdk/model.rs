@@ -42,8 +42,10 @@ impl<'a> SettlementModel<'a> {
             model.move_funds(index, event);
         }
         for batch in &log.unexplained_batches {
-            findings
-                .violation(Property::Once, format!("batch {batch} moves an application's funds without a reference"));
+            findings.violation(
+                Property::AtMostOnce,
+                format!("batch {batch} moves an application's funds without a reference"),
+            );
         }
         model.add_sightings(calls);
         model.add_causes(calls, findings);
@@ -118,13 +120,14 @@ impl<'a> SettlementModel<'a> {
         for SdkReference { party, reference } in &settlement.references {
             first = first.min(*self.uses.entry((party, reference)).or_insert(index));
         }
-        findings.count_checks(Property::Once, 1);
+        findings.count_checks(Property::AtMostOnce, 1);
         if first < index {
             let earlier = &self.log.events[first].settlement;
-            findings.violation(Property::Once, format!("a reference took effect twice: {earlier}, and {settlement}"));
+            findings
+                .violation(Property::AtMostOnce, format!("a reference took effect twice: {earlier}, and {settlement}"));
         }
         if settlement.references.len() < causes(event).iter().filter(|method| uses_reference(**method)).count() {
-            findings.violation(Property::Once, format!("{settlement} lacks a party's reference"));
+            findings.violation(Property::AtMostOnce, format!("{settlement} lacks a party's reference"));
         }
     }
 
@@ -164,7 +167,7 @@ impl<'a> SettlementModel<'a> {
         for (index, event) in self.log.events.iter().enumerate() {
             let references: BTreeSet<&str> = self.references(event).map(|it| it.reference.as_str()).collect();
             let related = references.iter().filter_map(|reference| by_reference.get(reference)).flatten().copied();
-            findings.count_checks(Property::AsWritten, 1);
+            findings.count_checks(Property::AsInstructed, 1);
             for method in causes(event) {
                 let candidates =
                     related.clone().filter(|it| it.request.method == *method && it.invoked < self.seen[index]);
@@ -203,12 +206,13 @@ pub(super) const fn uses_reference(method: SdkMethod) -> bool {
 /// Returns the invocation time of the earliest of `calls` that could have caused the event.
 fn earliest_cause(event: &LoggedEvent, mut calls: Vec<&SdkCall>) -> Result<u64, (Property, String)> {
     calls.retain(|call| event.has_transfers(&call.request.transfers));
-    let call = *calls.first().ok_or_else(|| (Property::AsWritten, "which no call had requested".to_owned()))?;
+    let call = *calls.first().ok_or_else(|| (Property::AsInstructed, "which no call had requested".to_owned()))?;
     calls.retain(|call| call.request.options.not_after_ms.is_none_or(|not_after| event.time_ms < not_after));
-    let call = *calls.first().ok_or_else(|| (Property::AsWritten, format!("despite its not_after: {call}")))?;
+    let call = *calls.first().ok_or_else(|| (Property::AsInstructed, format!("despite its not_after: {call}")))?;
     let denies_effect =
         |result: &SdkResult| result.failure().is_some() && !matches!(result.name(), "outcome_unknown" | "cancelled");
     let possible = calls.iter().filter(|call| !call.result.as_ref().is_some_and(denies_effect));
     let earliest = possible.map(|call| call.invoked).min();
-    earliest.ok_or_else(|| (Property::TrueAnswers, format!("although every call for it reported no effect: {call}")))
+    earliest
+        .ok_or_else(|| (Property::CorrectResponses, format!("although every call for it reported no effect: {call}")))
 }

@@ -12,22 +12,22 @@ use crate::history::sdk::SdkMethod::*;
 use crate::history::sdk::{SdkBalance, SdkCall, SdkRequest, SdkResult, SdkSettlement, SdkState, SdkTransfer};
 
 // These codes are in docs/reference/errors.md.
-const EXPIRED: u16 = 200;
-const TERMS_SETTLED: u16 = 213;
-const INSUFFICIENT: u16 = 400;
-const NOT_PROPOSED: u16 = 420;
-const PROPOSAL_ENDED: u16 = 422;
-const TRADE_MISMATCH: u16 = 432;
-const VALID_TOO_LONG: u16 = 443;
-pub(crate) const OFFER_EXPIRED: u16 = 442;
+const EXPIRED_CODE: u16 = 200;
+const TERMS_SETTLED_CODE: u16 = 213;
+const INSUFFICIENT_FUNDS_CODE: u16 = 400;
+const NOT_PROPOSED_CODE: u16 = 420;
+const PROPOSAL_ENDED_CODE: u16 = 422;
+const TRADE_MISMATCH_CODE: u16 = 432;
+const VALID_TOO_LONG_CODE: u16 = 443;
+pub(crate) const OFFER_EXPIRED_CODE: u16 = 442;
 /// The error codes that result from losing a race for outputs. Code 401 is included because the workload's proposals
 /// never lock scarce funds.
-const CONTENTION: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
+const CONTENTION_CODES: [u16; 8] = [205, 206, 209, 211, 401, 402, 403, 417];
 
 pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &mut CheckResults) {
     let (mut countersigned, mut offered) = (BTreeSet::new(), BTreeSet::new());
     for (call, result) in calls.iter().filter_map(|call| Some((call, call.result.as_ref()?))) {
-        let property = if call.request.method == Balances { Property::Balances } else { Property::TrueAnswers };
+        let property = if call.request.method == Balances { Property::Balances } else { Property::CorrectResponses };
         findings.count_checks(property, 1);
         let SdkRequest { method, party, reference, .. } = &call.request;
         let swap = (call.process, party, reference);
@@ -115,7 +115,7 @@ fn check_balances(model: &SettlementModel<'_>, call: &SdkCall, reported: &[SdkBa
 
 fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure) -> Verdict {
     let request = &call.request;
-    require(!CONTENTION.contains(&failure.code), "applications must never see a contention error")?;
+    require(!CONTENTION_CODES.contains(&failure.code), "applications must never see a contention error")?;
     match failure.kind.as_str() {
         "outcome_unknown" | "unavailable" => Ok(()),
         "cancelled" => require(request.options.cancel_after_ms.is_some(), "the application did not cancel it"),
@@ -141,19 +141,19 @@ fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: 
     let has_ended = |it: &LoggedEvent| it.kind != EventKind::Proposed || model.may_have_passed(it.expires_ms, prefix);
     match (request.method, code) {
         // This rejection is final, so the reference must still be unused at the deadline.
-        (_, EXPIRED) => is_unused && model.may_have_passed(request.options.not_after_ms, prefix),
-        (Pay, INSUFFICIENT) => {
+        (_, EXPIRED_CODE) => is_unused && model.may_have_passed(request.options.not_after_ms, prefix),
+        (Pay, INSUFFICIENT_FUNDS_CODE) => {
             is_unused
                 && request.delivery().is_some_and(|it| lacks_funds(model, it, *model.window(call).start(), prefix))
         }
-        (Accept, NOT_PROPOSED) => proposal.is_none(),
-        (Accept, TRADE_MISMATCH) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
-        (Accept, PROPOSAL_ENDED) => proposal.is_some_and(|it| has_ended(it) && it.kind != EventKind::Settled),
-        (Reject | Withdraw, TERMS_SETTLED) => proposal.is_some_and(|it| it.kind == EventKind::Settled),
+        (Accept, NOT_PROPOSED_CODE) => proposal.is_none(),
+        (Accept, TRADE_MISMATCH_CODE) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
+        (Accept, PROPOSAL_ENDED_CODE) => proposal.is_some_and(|it| has_ended(it) && it.kind != EventKind::Settled),
+        (Reject | Withdraw, TERMS_SETTLED_CODE) => proposal.is_some_and(|it| it.kind == EventKind::Settled),
         // The model does not know an offer's inputs. The workload checks that a new offer eventually settles.
-        (Countersign | Complete, OFFER_EXPIRED) => true,
+        (Countersign | Complete, OFFER_EXPIRED_CODE) => true,
         // the offering process may have learnt the time from a node whose clock has jumped
-        (Countersign, VALID_TOO_LONG) => call.request.options.expires_in_ms.is_some_and(|limit| limit <= 60_000),
+        (Countersign, VALID_TOO_LONG_CODE) => call.request.options.expires_in_ms.is_some_and(|limit| limit <= 60_000),
         _ => false,
     }
 }

@@ -15,20 +15,20 @@ use proto::convert::Update;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{RETRY_PAUSE, connect};
+use super::{RETRY_INTERVAL, connect};
 use crate::check::Property;
 use crate::live::clients::ClientContext;
-use crate::live::read_back::{self, ReportedOrder};
+use crate::live::read_back::{self, ReportedLog};
 
 /// The follower reconnects when a stream is silent for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The copied part of a node's log.
 #[derive(Debug, Default)]
 pub(super) struct CopiedLog {
     /// The copied batches, with only the outcomes of this run's transactions. There are gaps where the node pruned
     /// batches before they were copied.
-    pub(super) batches: ReportedOrder,
+    pub(super) batches: ReportedLog,
     /// The first batch in which another client changed the holdings of this run's parties, which the model cannot replay.
     pub(super) interference: Option<u64>,
 }
@@ -60,7 +60,7 @@ impl LogFollower {
                 Some(retained) if retained > earliest => earliest = retained,
                 Some(_) | None => {
                     earliest = self.first_batch;
-                    sleep(RETRY_PAUSE).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
             }
         }
@@ -99,7 +99,7 @@ impl LogFollower {
         let from_batch = last.map_or(0, |last| last.batch).max(earliest);
         let mut updates = node.updates(&Watch { from_batch, parties: Vec::new(), with_records: true }).await?;
         for expected in from_batch.. {
-            let update = timeout(SILENCE_MAX, updates.next()).await?.context("the stream ended")??;
+            let update = timeout(STREAM_IDLE_TIMEOUT, updates.next()).await?.context("the stream ended")??;
             ensure!(update.head.batch == expected, "the stream skipped batch {expected}");
             match last.filter(|last| last.batch == expected) {
                 Some(last) if last == update.head => {}

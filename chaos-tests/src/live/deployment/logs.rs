@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use ledger::{Head, Limits, OutcomeRecord, TransactionId};
 
-use super::preflight::ClusterStart;
-use crate::check::replay::OrderReplay;
+use super::preflight::InitialClusterState;
+use crate::check::replay::LogReplay;
 use crate::check::{CheckResults, Property, order};
 use crate::history::{Journal, ReportedOutcome};
-use crate::live::read_back::{self, ReportedBatch, ReportedOrder};
+use crate::live::read_back::{self, ReportedBatch, ReportedLog};
 use crate::workload::decoded;
 
 /// Whether the batches are the ledger's whole log, with no transaction of another client.
@@ -30,11 +30,16 @@ pub(super) fn first_gap(log: &[ReportedBatch], start: &Head) -> Option<u64> {
 }
 
 /// Replays a log without gaps on the model.
-pub(super) fn replay(log: &[ReportedBatch], start: &ClusterStart, journal: &Journal, findings: &mut CheckResults) {
+pub(super) fn replay(
+    log: &[ReportedBatch],
+    start: &InitialClusterState,
+    journal: &Journal,
+    findings: &mut CheckResults,
+) {
     let (model, log) = if is_whole(log) {
-        (OrderReplay::default(), log)
+        (LogReplay::default(), log)
     } else {
-        (OrderReplay::after(start.head, &start.settings), after(log, &start.head))
+        (LogReplay::after(start.head, &start.settings), after(log, &start.head))
     };
     if let Some(batches) = read_back::with_transactions(log, journal.operations(), findings) {
         order::check_with_model(model, &batches, journal.operations(), &Limits::V1, findings);
@@ -44,7 +49,7 @@ pub(super) fn replay(log: &[ReportedBatch], start: &ClusterStart, journal: &Jour
 /// Reports acknowledged transactions that are missing from a node's log. Used when there is no single log to replay.
 /// Each copied log must reach its node's final head.
 pub(super) fn find_lost(
-    copies: &[(String, ReportedOrder)],
+    copies: &[(String, ReportedLog)],
     start: &Head,
     journal: &Journal,
     findings: &mut CheckResults,

@@ -14,11 +14,11 @@ use tokio::time::timeout;
 
 use super::{DeploymentOptions, connect, retry};
 use crate::live::ProgressLog;
-use crate::live::clients::DEADLINE;
+use crate::live::clients::CALL_TIMEOUT;
 use crate::live::read_back::CLOCK_SKEW_MS_MAX;
 
 /// The cluster's state before the first transaction of the check.
-pub(super) struct ClusterStart {
+pub(super) struct InitialClusterState {
     pub(super) identity: LedgerIdentity,
     pub(super) head: Head,
     pub(super) settings: GovernedSettings,
@@ -28,7 +28,10 @@ pub(super) struct ClusterStart {
 }
 
 /// Reads the cluster's state. Every endpoint has to respond.
-pub(super) async fn inspect(options: &DeploymentOptions, progress: ProgressLog<'_>) -> anyhow::Result<ClusterStart> {
+pub(super) async fn inspect(
+    options: &DeploymentOptions,
+    progress: ProgressLog<'_>,
+) -> anyhow::Result<InitialClusterState> {
     let mut listed = BTreeSet::new();
     for address in &options.access.addresses {
         let info = retry(options.wait, progress, || cluster_info(&options.access, address))
@@ -62,7 +65,7 @@ pub(super) async fn inspect(options: &DeploymentOptions, progress: ProgressLog<'
              cert issue auditor`, and pass it with --tls-certificate and --tls-key"
         );
     }
-    Ok(ClusterStart {
+    Ok(InitialClusterState {
         identity,
         head: status.head,
         settings: status.settings,
@@ -73,7 +76,7 @@ pub(super) async fn inspect(options: &DeploymentOptions, progress: ProgressLog<'
 
 async fn cluster_info(access: &Access, address: &str) -> anyhow::Result<wire::ClusterInfo> {
     let response = node_at(address, access.tls.as_ref())?.get_cluster(wire::GetClusterRequest::default());
-    timeout(DEADLINE, response)
+    timeout(CALL_TIMEOUT, response)
         .await
         .with_context(|| format!("{address} timed out"))?
         .with_context(|| address.to_owned())

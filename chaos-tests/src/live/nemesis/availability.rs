@@ -12,7 +12,7 @@ use crate::live::network::LinkEnd;
 use crate::rng::lock;
 
 /// How long the next fault waits for nodes to catch up, or for the workloads to commit.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+const STABILISATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl LiveNemesis<'_> {
@@ -48,7 +48,7 @@ impl LiveNemesis<'_> {
     /// Waits briefly for all members to recover from the last fault. Members that do not recover in time count as
     /// unhealthy during the next fault.
     pub(super) async fn await_catch_up(&mut self) {
-        let (deadline, mut target) = (Instant::now() + SETTLE_TIMEOUT, None);
+        let (deadline, mut target) = (Instant::now() + STABILISATION_TIMEOUT, None);
         self.lagging = self.cluster.members();
         while !self.lagging.is_empty() && Instant::now() < deadline {
             let statuses = self.cluster.statuses().await;
@@ -62,8 +62,10 @@ impl LiveNemesis<'_> {
 
     /// Lets the workloads run without faults if they have had too little outage-free time for the coverage check.
     pub(super) async fn await_activity(&self) {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        while !self.context.activity().is_sufficient(self.context.now() + SETTLE_TIMEOUT) && Instant::now() < deadline {
+        let deadline = Instant::now() + STABILISATION_TIMEOUT;
+        while !self.context.activity().is_sufficient(self.context.now() + STABILISATION_TIMEOUT)
+            && Instant::now() < deadline
+        {
             sleep(POLL_INTERVAL).await;
         }
     }

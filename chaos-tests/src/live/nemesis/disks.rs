@@ -17,7 +17,7 @@ const LONG_STALL: Duration = Duration::from_secs(15);
 /// The exit codes of a node that finds its disk unusable, at startup or while running.
 const DISK_EXIT_CODES: [Option<i32>; 2] = [Some(1), Some(70)];
 /// A command prefix that makes every tenth sync of each thread fail without being executed.
-const SYNCS_FAIL: [&str; 8] = [
+const FAILING_SYNC_WRAPPER: [&str; 8] = [
     "strace",
     "--daemonize",
     "--follow-forks",
@@ -30,7 +30,7 @@ const SYNCS_FAIL: [&str; 8] = [
 
 /// Returns whether this machine can inject sync failures with `strace`.
 pub(in crate::live) fn syncs_can_fail() -> bool {
-    let [program, options @ ..] = SYNCS_FAIL;
+    let [program, options @ ..] = FAILING_SYNC_WRAPPER;
     Command::new(program).args(options).arg("true").status().is_ok_and(|status| status.success())
 }
 
@@ -152,7 +152,7 @@ impl LiveNemesis<'_> {
     pub(super) async fn fail_syncs(&mut self) -> anyhow::Result<String> {
         let position = self.some_member()?;
         self.cluster.nodes[position].process.kill().await;
-        self.cluster.start_node_wrapped(&SYNCS_FAIL, position)?;
+        self.cluster.start_node_wrapped(&FAILING_SYNC_WRAPPER, position)?;
         let ended = self.await_exit(position, DETECTION_TIMEOUT).await;
         let words = self.cluster.nodes[position].process.log_tail();
         let lost = self.cut_power(&[position]).await?;

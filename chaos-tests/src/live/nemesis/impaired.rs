@@ -19,7 +19,7 @@ const DURATION_MIN: Duration = Duration::from_secs(8);
 /// The data that the workloads keep in flight, in bytes.
 const WORKLOAD_BYTES: usize = 256 * 1024;
 /// The number of extra elections tolerated, because a busy machine can turn a short pause into a long one.
-const SPARE_ELECTIONS: u64 = 2;
+const EXTRA_ELECTIONS_MAX: u64 = 2;
 /// The time for which a slow disk works between two stalls.
 const STALL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -38,7 +38,7 @@ impl LiveNemesis<'_> {
             .iter()
             .for_each(|position| effective.nodes.entry(node_number(*position)).or_default().is_down = true);
         let mut required = RequiredProgress::under(&effective, &voters, leader, WORKLOAD_BYTES);
-        required.elections_max = required.elections_max.map(|max| max + SPARE_ELECTIONS);
+        required.elections_max = required.elections_max.map(|max| max + EXTRA_ELECTIONS_MAX);
 
         self.links.impair(impairments.clone());
         for position in &down {

@@ -10,7 +10,7 @@ use crate::live::links::{FirewallAction, LinkConditions};
 use crate::live::network::{LinkEnd, LiveNetwork, NAME_SERVERS};
 
 /// The probability, in thousandths, that a link is cut in the kernel (where supported) instead of in the proxies.
-const BY_KERNEL_PER_MILLE: u32 = 500;
+const KERNEL_CUT_PER_MILLE: u32 = 500;
 
 impl LiveNemesis<'_> {
     /// Returns every network endpoint: the members, the validators, the prover and the clients.
@@ -23,7 +23,7 @@ impl LiveNemesis<'_> {
     /// Cuts links in the given directions, and returns the name of the mechanism used (kernel or proxies).
     fn cut(&self, directions: &[(LinkEnd, LinkEnd)]) -> anyhow::Result<&'static str> {
         // draw even if the kernel cannot cut links, so that later draws are the same on every machine
-        let by_kernel = self.dice.chance(BY_KERNEL_PER_MILLE) && self.links.network().can_cut();
+        let by_kernel = self.dice.chance(KERNEL_CUT_PER_MILLE) && self.links.network().can_cut();
         self.links.cut(directions, by_kernel).context("the network cannot be cut")?;
         Ok(if by_kernel { "the kernel" } else { "the proxies" })
     }

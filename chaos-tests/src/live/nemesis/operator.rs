@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{DETECTION_TIMEOUT, LiveNemesis, names};
 
 /// The text that a node logs when it is started on a cloned or rolled-back disk.
-const COPY_MESSAGE: &str = "cloned disk";
+const CLONED_DISK_MESSAGE: &str = "cloned disk";
 
 impl LiveNemesis<'_> {
     /// Permanently swaps the network addresses of the leader and a follower.
@@ -49,7 +49,7 @@ impl LiveNemesis<'_> {
         self.cluster.nodes[position].process.kill().await;
         fs::rename(&data, &aside)?;
         fs::rename(&copy, &data)?;
-        let refused = self.start_non_member(position, COPY_MESSAGE).await;
+        let refused = self.start_non_member(position, CLONED_DISK_MESSAGE).await;
         fs::remove_dir_all(&data)?;
         fs::rename(&aside, &data)?;
         self.restart(&[position]).await?;
@@ -64,7 +64,7 @@ impl LiveNemesis<'_> {
         self.copy_during_restart(position, &self.cluster.nodes[spare].disk.data()).await?;
         self.cluster.nodes[position].process.kill().await;
         self.cluster.nodes[spare].id = self.cluster.nodes[position].id;
-        let refused = self.start_non_member(spare, COPY_MESSAGE).await;
+        let refused = self.start_non_member(spare, CLONED_DISK_MESSAGE).await;
         self.restart(&[position]).await?;
         refused
     }

@@ -29,11 +29,11 @@ use super::{LinkEnd, ProcessAddresses};
 use crate::rng::lock;
 
 /// The address from which the runner connects to processes directly, bypassing the proxies.
-const HUB: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
+const HUB_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
 /// The addresses of the run's name servers, in the hub.
 pub(in crate::live) const NAME_SERVERS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 53), Ipv4Addr::new(10, 88, 0, 54)];
 /// Length of the network's prefix.
-const PREFIX: u8 = 16;
+const SUBNET_PREFIX_LENGTH: u8 = 16;
 /// Added to the third byte of a process's own address to get its proxy's.
 const PROXY_OFFSET: u8 = 16;
 const GRPC_PORT: u16 = 7_000;
@@ -41,9 +41,9 @@ const HTTP_PORT: u16 = 7_001;
 const PROXY_PORT: u16 = 7_000;
 /// The bridge's hardware address. Without a fixed one, the bridge takes that of one of its ports. It then changes when a port
 /// is added, and the bridge drops packets to the old address.
-const BRIDGE: &str = "02:00:00:00:00:02";
+const BRIDGE_MAC_ADDRESS: &str = "02:00:00:00:00:02";
 /// An unused hardware address: the bridge forwards packets to it, and no process receives them.
-const BLACK_HOLE: &str = "02:00:00:00:00:01";
+const BLACK_HOLE_MAC_ADDRESS: &str = "02:00:00:00:00:01";
 
 /// The namespaces of a run.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl Namespaces {
         ip(
             &hub,
             &format!(
-                "link set lo up\nlink add hub address {BRIDGE} type bridge\naddr add {HUB}/{PREFIX} dev hub\n\
+                "link set lo up\nlink add hub address {BRIDGE_MAC_ADDRESS} type bridge\naddr add {HUB_ADDRESS}/{SUBNET_PREFIX_LENGTH} dev hub\n\
                  addr add {clients}/32 dev hub\nlink set hub up\n"
             ),
         )?;
@@ -171,7 +171,10 @@ impl Namespaces {
                 path(&inside)
             ),
         )?;
-        ip(&inside, &format!("link set lo up\naddr add {address}/{PREFIX} dev eth0\nlink set eth0 up\n"))?;
+        ip(
+            &inside,
+            &format!("link set lo up\naddr add {address}/{SUBNET_PREFIX_LENGTH} dev eth0\nlink set eth0 up\n"),
+        )?;
         lock(&self.inside).insert(place, inside);
         let at = |address: Ipv4Addr, port| SocketAddr::from((address, port));
         Ok(ProcessAddresses {
@@ -206,7 +209,8 @@ impl Namespaces {
     /// namespace of their own, so their packets cannot be dropped this way.
     pub(super) fn cut(&self, from: LinkEnd, to: LinkEnd) -> io::Result<bool> {
         let proxy_address = proxy_address(to);
-        let command_line = format!("neigh replace {proxy_address} lladdr {BLACK_HOLE} nud permanent dev eth0\n");
+        let command_line =
+            format!("neigh replace {proxy_address} lladdr {BLACK_HOLE_MAC_ADDRESS} nud permanent dev eth0\n");
         self.run_with_undo(Some(from), &command_line, format!("neigh del {proxy_address} dev eth0\n"))
     }
 
@@ -224,7 +228,7 @@ impl Namespaces {
 
     pub(super) fn take_address(&self, place: LinkEnd) -> io::Result<()> {
         let address = address(place);
-        let say = |verb: &str| format!("addr {verb} {address}/{PREFIX} dev eth0\n");
+        let say = |verb: &str| format!("addr {verb} {address}/{SUBNET_PREFIX_LENGTH} dev eth0\n");
         self.run_with_undo(Some(place), &say("del"), say("add"))?;
         self.cut_off(place)
     }
@@ -257,7 +261,7 @@ mod tests {
     use super::*;
 
     /// How long a test waits to conclude that nothing arrives.
-    const SILENCE: Duration = Duration::from_millis(400);
+    const NO_DATA_TIMEOUT: Duration = Duration::from_millis(400);
 
     /// Creates a network with `count` nodes.
     fn nodes(count: usize) -> Namespaces {
@@ -290,7 +294,7 @@ mod tests {
         });
         let near = at(network, LinkEnd::Clients, || TcpStream::connect(listener.local_addr().unwrap()).unwrap());
         let (far, peer) = listener.accept().unwrap();
-        assert_eq!(peer.ip(), HUB);
+        assert_eq!(peer.ip(), HUB_ADDRESS);
         (near, far)
     }
 
@@ -306,7 +310,7 @@ mod tests {
     }
 
     fn assert_silent(end: &mut TcpStream) {
-        end.set_read_timeout(Some(SILENCE)).unwrap();
+        end.set_read_timeout(Some(NO_DATA_TIMEOUT)).unwrap();
         let error = end.read(&mut [0]).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         end.set_read_timeout(None).unwrap();
@@ -325,8 +329,9 @@ mod tests {
         assert_silent(&mut near);
         // a new connection attempt times out instead of being refused
         let proxy_address = SocketAddr::from((proxy_address(LinkEnd::Node(0)), PROXY_PORT));
-        let refused =
-            at(&network, LinkEnd::Node(1), || TcpStream::connect_timeout(&proxy_address, SILENCE).unwrap_err());
+        let refused = at(&network, LinkEnd::Node(1), || {
+            TcpStream::connect_timeout(&proxy_address, NO_DATA_TIMEOUT).unwrap_err()
+        });
         assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
         assert_delivers(&mut other, &mut other_far, b'd');
         network.heal().unwrap();
@@ -343,7 +348,7 @@ mod tests {
         let shown =
             at(&network, LinkEnd::Clients, || Command::new("ip").args(["link", "show", "hub"]).output().unwrap());
         let shown = String::from_utf8(shown.stdout).unwrap();
-        assert!(shown.contains(&format!("link/ether {BRIDGE}")), "{shown}");
+        assert!(shown.contains(&format!("link/ether {BRIDGE_MAC_ADDRESS}")), "{shown}");
     }
 
     #[test]
@@ -354,7 +359,7 @@ mod tests {
         network.take_address(LinkEnd::Node(0)).unwrap();
         near.write_all(b"a").unwrap();
         assert_silent(&mut far);
-        let hub = SocketAddr::from((HUB, GRPC_PORT));
+        let hub = SocketAddr::from((HUB_ADDRESS, GRPC_PORT));
         let error = at(&network, LinkEnd::Node(0), || TcpStream::connect(hub).unwrap_err());
         assert_eq!(error.kind(), io::ErrorKind::NetworkUnreachable);
         network.heal().unwrap();
@@ -391,6 +396,6 @@ mod tests {
         // clients have no namespace, so only the proxies can block their traffic
         assert!(!network.cut(LinkEnd::Clients, first).unwrap());
         assert_eq!(network.owner(address(third).into()), third);
-        assert_eq!(network.owner(HUB.into()), LinkEnd::Clients);
+        assert_eq!(network.owner(HUB_ADDRESS.into()), LinkEnd::Clients);
     }
 }

@@ -24,7 +24,7 @@ const AUDIT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A model of all attestations and proofs that a ledger has recorded, including pruned ones.
 #[derive(Debug)]
-pub struct RecordModel {
+pub struct ArchiveModel {
     archive: SimArchive,
     attestations: BTreeMap<u64, Attestation>,
     /// The keys that have proved each batch.
@@ -35,7 +35,7 @@ pub struct RecordModel {
     unarchived: BTreeSet<u64>,
 }
 
-impl RecordModel {
+impl ArchiveModel {
     /// A model of a ledger that has pruned nothing yet.
     #[must_use]
     pub fn new(archive: &SimArchive) -> Self {
@@ -85,7 +85,7 @@ impl RecordModel {
             reader.contents().await.map_err(|problem| problem.message)?;
         }
         for batch in self.archived_batch + 1..first_retained {
-            world.count_checks(Property::WholeRecord, 1);
+            world.count_checks(Property::CompleteHistory, 1);
             let found = reader.batches(batch).await.map_err(|problem| problem.message)?;
             let applied = cluster.observations().batch(batch);
             if !found.first().is_some_and(|found| applied.is_none_or(|applied| *applied == *found)) {
@@ -94,7 +94,7 @@ impl RecordModel {
             self.archived_batch = batch;
         }
         for number in pruned {
-            world.count_checks(Property::WholeRecord, 1);
+            world.count_checks(Property::CompleteHistory, 1);
             let attestation = &self.attestations[&number];
             let batch = attestation.findings.statement.first_batch;
             let found = reader.attestations(batch, batch).await.map_err(|problem| problem.message)?;

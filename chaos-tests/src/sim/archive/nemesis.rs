@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{SimArchive, StoreCondition};
 use crate::check::Property;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::options::SimulationOptions;
@@ -22,11 +22,11 @@ use crate::sim::provers::Provers;
 use crate::sim::world::TraceEvent;
 
 /// The probability, in thousandths, that a seed enables a given kind of cluster fault.
-const KIND_PER_MILLE: u32 = 300;
+const FAULT_KIND_PER_MILLE: u32 = 300;
 /// The weight of each prover or archive fault in the random choice, relative to a cluster fault.
-const OWN_SHARE: usize = 3;
+const ARCHIVE_FAULT_WEIGHT: usize = 3;
 /// The time between two faults, in milliseconds.
-const PAUSE_MILLIS: RangeInclusive<u64> = 100..=3_000;
+const FAULT_INTERVAL_MS: RangeInclusive<u64> = 100..=3_000;
 /// The timeout of one attempt at a configuration change, and the maximum number of attempts.
 const CHANGE_ATTEMPTS: (Duration, usize) = (Duration::from_secs(2), 1_000);
 
@@ -35,7 +35,7 @@ pub(super) struct ArchiveNemesis {
     pub(super) archive: SimArchive,
     pub(super) provers: Provers,
     pub(super) required: usize,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
 }
 
 impl ArchiveNemesis {
@@ -49,8 +49,8 @@ impl ArchiveNemesis {
     ) {
         let (world, dice) = (&self.archive.world, &self.dice);
         let share = |kind: SimFault| match kind.needs_archive() {
-            true => OWN_SHARE,
-            false => usize::from(kind.suits_any_cluster() && dice.chance(KIND_PER_MILLE)),
+            true => ARCHIVE_FAULT_WEIGHT,
+            false => usize::from(kind.suits_any_cluster() && dice.chance(FAULT_KIND_PER_MILLE)),
         };
         let drawn = SimFault::value_variants().iter().flat_map(|kind| vec![*kind; share(*kind)]).collect();
         let kinds: Vec<SimFault> = if options.kinds.is_empty() { drawn } else { options.kinds.clone() };
@@ -64,7 +64,7 @@ impl ArchiveNemesis {
             starting.set_running(true);
         });
         for number in 0.. {
-            sleep(Duration::from_millis(dice.between(PAUSE_MILLIS))).await;
+            sleep(Duration::from_millis(dice.between(FAULT_INTERVAL_MS))).await;
             if world.now() >= until {
                 break;
             }
@@ -96,7 +96,7 @@ impl ArchiveNemesis {
             if let Some((group, replica)) = cluster.some_running().and_then(|id| cluster.replica(id)) {
                 let (change, deadline) = (change.clone(), Instant::now() + CHANGE_ATTEMPTS.0);
                 let result = group.spawn(async move { replica.configure(change, deadline).await }).await;
-                if matches!(result, Ok(Ok(()) | Err(ConfigureFault::Void))) {
+                if matches!(result, Ok(Ok(()) | Err(ConfigureFault::NoEffect))) {
                     return;
                 }
             }

@@ -12,7 +12,7 @@ use ledger::signature::SigningKey;
 use tokio::time::{Instant, sleep};
 
 use super::nemesis::ArchiveNemesis;
-use super::{RecordModel, SimArchive, address};
+use super::{ArchiveModel, SimArchive, address};
 use crate::check::Property;
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
@@ -29,12 +29,12 @@ use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
 /// The simulated duration of one step. With the default number of steps, a run lasts almost five retention periods.
-const STEP: Duration = Duration::from_millis(1_500);
+const STEP_DURATION: Duration = Duration::from_millis(1_500);
 const TICK: Duration = Duration::from_millis(1);
 /// The pause between two calls of the client.
 const THINK_TIME: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_millis(900);
 /// The interval between proof checks (invariant 13), and the number of proof checks per retention check (invariant 14).
-const CHECKS: (Duration, usize) = (Duration::from_millis(50), 10);
+const CHECK_SCHEDULE: (Duration, usize) = (Duration::from_millis(50), 10);
 /// How long provers and pruning may take to catch up after the faults. Both the provers and the backup process back off.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(360);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
@@ -52,7 +52,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let client = SimClient::new(1, world, &network, &cluster, &history, &market, options.bug);
     client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
 
-    let until = world.now() + STEP * options.steps;
+    let until = world.now() + STEP_DURATION * options.steps;
     let traffic = async {
         while world.now() < until {
             Box::pin(client.clone().run(world.now() + TICK)).await;
@@ -74,7 +74,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         recover(world, &cluster, std::slice::from_ref(&client), &history).await;
         await_progress(&nemesis, &client).await;
     };
-    let mut model = RecordModel::new(archive);
+    let mut model = ArchiveModel::new(archive);
     tokio::select! {
         biased;
         // the run stops at the first violation of invariant 13 or 14
@@ -127,16 +127,16 @@ async fn set_up(archive: SimArchive) -> ArchiveNemesis {
     nemesis
 }
 
-async fn first_violation(model: &mut RecordModel) -> (Property, String) {
+async fn first_violation(model: &mut ArchiveModel) -> (Property, String) {
     loop {
-        for _ in 0..CHECKS.1 {
-            sleep(CHECKS.0).await;
+        for _ in 0..CHECK_SCHEDULE.1 {
+            sleep(CHECK_SCHEDULE.0).await;
             if let Err(what) = model.check_proofs() {
                 return (Property::GaplessProofs, what);
             }
         }
         if let Err(what) = model.check_retention().await {
-            return (Property::WholeRecord, what);
+            return (Property::CompleteHistory, what);
         }
     }
 }

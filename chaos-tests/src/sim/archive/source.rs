@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::{BackupNode, ClusterIdentity, NodeReport, Parts, Records};
+use backup::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
 use client::{Client, Consistency, LedgerApi, Numbered};
 use futures::future::{BoxFuture, FutureExt};
 use futures::{StreamExt, TryStreamExt};
@@ -66,7 +66,7 @@ impl BackupNode for SimBackupNode {
         Ok(NodeReport { head, identity, time_ms: cluster.log_time_ms })
     }
 
-    async fn records(&self, from_batch: u64) -> Result<Records, Problem> {
+    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
         self.client.evidence(from_batch).await
     }
 
@@ -83,10 +83,10 @@ impl BackupNode for SimBackupNode {
         Ok(found.iter().map(|found| found.number).min().unwrap_or(newest))
     }
 
-    async fn snapshot(&self, request: wire::BackupRequest) -> Result<Parts, Problem> {
+    async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let serve = |api: Api, request: Request<wire::BackupRequest>| async move {
             let parts = api.backup(request.into_inner().known.into_iter().collect())?;
-            let parts: Parts = ReceiverStream::new(parts).map_err(Status::from).boxed();
+            let parts: SnapshotStream = ReceiverStream::new(parts).map_err(Status::from).boxed();
             Ok::<_, Status>(Response::new(parts))
         };
         Ok(in_time(self.api.clone().open(request, serve).boxed()).await?.map_err(Status::from).boxed())

@@ -14,14 +14,14 @@ use object_store::{
 };
 use tokio::time::sleep;
 
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 const LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(25);
 /// The share of writes that fail under [`StoreCondition::LosingResponses`], in thousandths.
-const LOST_PER_MILLE: u32 = 400;
+const LOST_RESPONSES_PER_MILLE: u32 = 400;
 /// The directory that a backfill from snapshots lists first. The store refuses to list it, which keeps RocksDB and its
 /// thread out of the simulation.
-const SEARCHED_SNAPSHOTS: &str = "searched";
+const SEARCHED_SNAPSHOTS_DIRECTORY: &str = "searched";
 
 /// How the storage treats requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,13 +38,13 @@ pub enum StoreCondition {
 
 #[derive(Debug, Clone)]
 pub(super) struct SimStore {
-    dice: Dice,
+    dice: SeededRng,
     objects: Arc<InMemory>,
     condition: Arc<Mutex<StoreCondition>>,
 }
 
 impl SimStore {
-    pub(super) fn new(dice: Dice, objects: Arc<InMemory>) -> Self {
+    pub(super) fn new(dice: SeededRng, objects: Arc<InMemory>) -> Self {
         Self { dice, objects, condition: Arc::new(Mutex::new(StoreCondition::Healthy)) }
     }
 
@@ -88,7 +88,8 @@ impl ObjectStore for SimStore {
         }
         let stored = objects.put_opts(location, payload, options).await;
         self.clone().transmit().await?;
-        let is_lost = *lock(&self.condition) == StoreCondition::LosingResponses && self.dice.chance(LOST_PER_MILLE);
+        let is_lost =
+            *lock(&self.condition) == StoreCondition::LosingResponses && self.dice.chance(LOST_RESPONSES_PER_MILLE);
         if is_lost { Err(refused()) } else { stored }
     }
 
@@ -111,7 +112,7 @@ impl ObjectStore for SimStore {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (request, prefix) = (self.clone().transmit(), prefix.cloned());
-        if prefix == Some(Path::from(SEARCHED_SNAPSHOTS)) {
+        if prefix == Some(Path::from(SEARCHED_SNAPSHOTS_DIRECTORY)) {
             return stream::iter([Err(refused())]).boxed();
         }
         stream::once(async move { request.await.map(|objects| objects.list(prefix.as_ref())) }).try_flatten().boxed()

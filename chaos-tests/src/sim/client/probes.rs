@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{SimClient, sdk_client};
 use crate::check::availability::{AvailabilityMonitor, ClientRoute, MonitoredClient};
-use crate::history::{ClientCall, ReportedOutcome, Ticket};
+use crate::history::{ClientCall, OperationId, ReportedOutcome};
 use crate::workload::{WorkloadMarket, decoded};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ impl SimClient {
             tasks.spawn(client.clone().probe_directly(monitor.add_client(ClientRoute::Direct)));
         }
         for node in self.cluster.nodes() {
-            tasks.spawn(client.clone().probe_while_ready(node, monitor.add_client(ClientRoute::Balanced)));
+            tasks.spawn(client.clone().probe_while_ready(node, monitor.add_client(ClientRoute::LoadBalanced)));
         }
         tasks
     }
@@ -109,13 +109,13 @@ impl SimClient {
         self.is_committed(ticket)
     }
 
-    fn report_commit(&self, ticket: Ticket, submitted: Instant, monitored: &MonitoredClient) {
+    fn report_commit(&self, ticket: OperationId, submitted: Instant, monitored: &MonitoredClient) {
         if self.is_committed(ticket) {
             monitored.record_commit(submitted);
         }
     }
 
-    fn is_committed(&self, ticket: Ticket) -> bool {
+    fn is_committed(&self, ticket: OperationId) -> bool {
         let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket) else { return false };
         answers.iter().flatten().filter_map(ReportedOutcome::record).any(|it| it.outcome.is_committed())
     }

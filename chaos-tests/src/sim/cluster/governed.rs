@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::SimCluster;
 use crate::check::Property;
-use crate::sim::governors::{Appointment, Governors, prepare};
+use crate::sim::governors::{AppointmentTime, Governors, prepare};
 
 /// How long a caller waits for a node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -75,7 +75,7 @@ impl SimCluster {
     /// Signs a change with the governors' keys and submits it after a short delay.
     pub(in crate::sim) async fn sign_and_submit(&self, change: GovernedChange) -> Option<()> {
         let governors = self.governors()?;
-        let submitter = if change.before.has_governors() { Submitter::Anybody } else { Submitter::Operator };
+        let submitter = if change.before.has_governors() { Submitter::AnyClient } else { Submitter::Operator };
         let signed = governors.sign(change);
         sleep(Duration::from_millis(governors.dice.between(0..=40))).await;
         self.submit_change(signed, submitter).await?;
@@ -103,7 +103,7 @@ impl SimCluster {
 
     /// Appoints the governors, if the cluster has them from its start.
     pub async fn appoint_at_start(&self) {
-        if self.0.options.appointment != Some(Appointment::AtStart) {
+        if self.0.options.appointment != Some(AppointmentTime::AtStart) {
             return;
         }
         for _ in 0..APPOINTMENT_ATTEMPTS {
@@ -118,7 +118,7 @@ impl SimCluster {
     /// Requests a membership change from one node. Returns whether the node reports that it made the change.
     pub(in crate::sim) async fn ask_member_change(&self, id: NodeId, change: MemberChange) -> bool {
         let answer = self.call(id, |api| async move { api.change_members(&change).await }).await;
-        matches!(answer, Some(Ok(ChangeResult::Made(_))))
+        matches!(answer, Some(Ok(ChangeResult::Applied(_))))
     }
 
     /// Submits `edit` as a signed change and then requests the membership change, and repeats both until the membership

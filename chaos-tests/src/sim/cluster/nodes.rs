@@ -29,7 +29,7 @@ use crate::sim::workers::SimWorkers;
 use crate::sim::world::TraceEvent;
 
 /// How long a node stays down after a failure of its disk.
-const REPAIR_TIME: Duration = Duration::from_millis(500);
+const DISK_REPAIR_TIME: Duration = Duration::from_millis(500);
 /// The interval between scrubs. It is long enough that reads and snapshots often find corruption before the scrubber
 /// does.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
@@ -54,7 +54,7 @@ impl SimCluster {
             process.group = Some(group.clone());
             process.life
         };
-        self.0.world.count_checks(Property::Soundness, 1);
+        self.0.world.count_checks(Property::NoUnexpectedExits, 1);
         let address = self.address(id);
         self.0.strays.end_at(&address);
         self.0.world.record(&TraceEvent::Started(&address));
@@ -339,7 +339,7 @@ impl SimCluster {
         } else if disk_failed {
             let cluster = self.clone();
             drop(tokio::spawn(async move {
-                sleep(REPAIR_TIME).await;
+                sleep(DISK_REPAIR_TIME).await;
                 cluster.start(id).await;
             }));
         } else if repair.is_some() {
@@ -347,7 +347,7 @@ impl SimCluster {
             let cluster = self.clone();
             drop(tokio::spawn(async move { cluster.start_replica(id, repair).await }));
         } else {
-            self.0.world.violation(Property::Soundness, format!("node {id} stopped: {reason}"));
+            self.0.world.violation(Property::NoUnexpectedExits, format!("node {id} stopped: {reason}"));
             lock(&self.0.stopped).insert(id, reason);
         }
     }

@@ -12,14 +12,14 @@ use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 use super::SimCluster;
 use crate::rng::lock;
-use crate::sim::byzantine::{LyingValidator, ValidatorLie};
+use crate::sim::byzantine::{ByzantineValidator, ByzantineValidatorService};
 use crate::sim::delay::DelayedService;
 use crate::sim::world::TraceEvent;
 
 /// Index of the Byzantine validator, if the run has one.
-const LIAR: usize = 0;
+const BYZANTINE_VALIDATOR: usize = 0;
 /// Index of a validator that is always honest.
-const HONEST: usize = 1;
+const HONEST_VALIDATOR: usize = 1;
 
 impl SimCluster {
     /// Number of validators besides the nodes.
@@ -47,14 +47,14 @@ impl SimCluster {
 
     /// Returns the address of a validator that is always honest.
     pub(in crate::sim) fn honest_validator(&self) -> Option<&Address> {
-        self.0.validators.get(HONEST).map(|machine| &machine.address)
+        self.0.validators.get(HONEST_VALIDATOR).map(|machine| &machine.address)
     }
 
     /// Returns the validators that may be removed from the configuration. If two certificates are required, they come
     /// from the node itself and from an honest validator, which therefore must stay.
     #[must_use]
     pub fn removable_validators(&self) -> Vec<usize> {
-        let stays = (self.0.options.certificates > 1).then_some(HONEST);
+        let stays = (self.0.options.certificates > 1).then_some(HONEST_VALIDATOR);
         (0..self.validators()).filter(|number| Some(*number) != stays).collect()
     }
 
@@ -85,9 +85,13 @@ impl SimCluster {
             transport: self.0.network.endpoint(machine.address.clone()),
             clock: machine.clock.clone(),
         };
-        let liar = self.0.options.lie.filter(|_| number == LIAR).or(self.0.options.bug.and_then(ValidatorLie::of));
+        let liar = self.0.options.lie.filter(|_| number == BYZANTINE_VALIDATOR).or(self
+            .0
+            .options
+            .bug
+            .and_then(ByzantineValidator::of));
         let service: Arc<dyn seams::Service> = match liar {
-            Some(lie) => Arc::new(LyingValidator { service, key, lie }),
+            Some(lie) => Arc::new(ByzantineValidatorService { service, key, lie }),
             None => Arc::new(service),
         };
         let service = Arc::new(DelayedService { service, delay: machine.delay.clone() });

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::hosts::DeskHost;
 use super::nemesis::DeskNemesis;
-use super::run::{STEP, draw_cluster};
+use super::run::{STEP_DURATION, draw_cluster};
 use super::venue::Venue;
 use crate::check::{CheckResults, Property};
 use crate::sim::cluster::{CLUSTER_NAME, ClusterOptions};
@@ -26,7 +26,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
     }
     let host = DeskHost::new(&world, &venue, "firm", &[]);
-    let (machine, duration) = (host.clone(), STEP * options.steps);
+    let (machine, duration) = (host.clone(), STEP_DURATION * options.steps);
     let books = Bookkeeping::start(CLUSTER_NAME, world.branch(), move |client| machine.configure(client));
     if options.faults {
         let nemesis =
@@ -43,7 +43,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
             "events are pruned"
         });
         if cause == ErrorKind::Restored && venue.now().era == 0 {
-            findings.violation(Property::TrueAnswers, "a cursor was refused without a restore");
+            findings.violation(Property::CorrectResponses, "a cursor was refused without a restore");
         }
     }
     let acknowledged = usize::try_from(findings.checked(Property::Delivery)).unwrap_or_default();

@@ -13,7 +13,7 @@ use state::BatchRecord;
 use super::orders::{FirmOrder, Trader, WHOLE_UNIT, WrittenAmount, asset, order_number};
 
 /// Minor units of each asset.
-pub(super) type Sums = BTreeMap<AssetType, i128>;
+pub(super) type AssetTotals = BTreeMap<AssetType, i128>;
 
 /// A ledger event that belongs to a firm's order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,8 +177,8 @@ impl Books {
     }
 
     /// Returns a party's balances, including locked funds, after the event at `position`.
-    pub(super) fn holdings(&self, trader: Trader, position: u64) -> Sums {
-        let mut sums = Sums::new();
+    pub(super) fn holdings(&self, trader: Trader, position: u64) -> AssetTotals {
+        let mut sums = AssetTotals::new();
         let moved = self.bookings.iter().filter(|booking| booking.position <= position && booking.moves_money());
         for leg in moved.flat_map(|booking| &booking.legs) {
             let sign = i128::from(leg.receiver == trader.party()) - i128::from(leg.payer == trader.party());

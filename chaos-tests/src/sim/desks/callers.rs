@@ -12,26 +12,27 @@ use tokio::time::sleep;
 
 use super::hosts::DeskHost;
 use super::orders::{
-    BOND, CASH, DECIMALS, DESCRIBED_LATE, FirmOrder, OrderStep, Trader, UNISSUED, WrittenAmount, asset, symbols,
+    BOND, CASH, DECIMALS, FirmOrder, LATE_DESCRIBED_SYMBOLS, OrderStep, Trader, UNISSUED_SYMBOLS, WrittenAmount, asset,
+    symbols,
 };
-use super::responses::{Attempt, Auditor, Shown};
-use super::venue::{Era, LedgerMoment};
+use super::responses::{Attempt, Auditor, SettlementJson};
+use super::venue::{HistoryPoint, SimIncarnation};
 use crate::check::Property;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 /// Each trader's initial balance of each asset, written without a decimal point.
-const FUNDS: u64 = 1_000_000;
+const INITIAL_FUNDS: u64 = 1_000_000;
 /// The number of most recent orders that are preferred for resubmission. Older orders can still be resubmitted at any
 /// time.
 const RECENT_ORDERS: usize = 6;
 
-type Answer = Result<SettlementView, EngineError>;
+type SettlementResult = Result<SettlementView, EngineError>;
 
 /// The callers of both firms. Clones share their orders.
 #[derive(Debug, Clone)]
 pub(super) struct Callers {
     pub(super) auditor: Auditor,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     pub(super) desks: Vec<DeskHost>,
     /// The machine on which Alice runs the wallet.
     pub(super) wallet: DeskHost,
@@ -47,9 +48,9 @@ impl Callers {
     /// Describes the cash asset and funds all traders. Returns whether every step succeeded.
     pub(super) async fn prepare(&self) -> bool {
         let mut is_done = self.describe(CASH).await;
-        for symbol in [CASH, BOND].into_iter().chain(DESCRIBED_LATE) {
+        for symbol in [CASH, BOND].into_iter().chain(LATE_DESCRIBED_SYMBOLS) {
             for trader in Trader::ALL {
-                let funds = WrittenAmount::bare(FUNDS, symbol);
+                let funds = WrittenAmount::bare(INITIAL_FUNDS, symbol);
                 let order = self.add(|number| FirmOrder::payment(number, Trader::Bank, trader, funds));
                 is_done &= self.send(&self.desk_of(Trader::Bank), order, OrderStep::Pay).await;
             }
@@ -88,7 +89,7 @@ impl Callers {
         let symbols: Vec<_> = symbols().chain([CASH; 3]).collect();
         let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
         let (payer, receiver) = self.either_way();
-        let is_issue = self.dice.chance(if UNISSUED.contains(&symbol) { 600 } else { 50 });
+        let is_issue = self.dice.chance(if UNISSUED_SYMBOLS.contains(&symbol) { 600 } else { 50 });
         let (payer, receiver) = if is_issue { (Trader::Bank, payer) } else { (payer, receiver) };
         self.add(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::draw(&self.dice, symbol)))
     }
@@ -112,7 +113,8 @@ impl Callers {
     }
 
     fn new_trade_of(&self, (party, counterparty): (Trader, Trader)) -> FirmOrder {
-        let security = self.dice.pick(&DESCRIBED_LATE).copied().filter(|_| self.dice.chance(200)).unwrap_or(BOND);
+        let security =
+            self.dice.pick(&LATE_DESCRIBED_SYMBOLS).copied().filter(|_| self.dice.chance(200)).unwrap_or(BOND);
         let (deliver, receive) = (WrittenAmount::draw(&self.dice, CASH), WrittenAmount::draw(&self.dice, security));
         let open_seconds = self.dice.pick(&[3, 15, 3_600, 3_600]).copied().unwrap_or_default();
         self.add(|number| FirmOrder { number, party, counterparty, deliver, receive: Some(receive), open_seconds })
@@ -195,7 +197,11 @@ impl Callers {
 
     /// Sends `items` in one request and checks the responses. Returns an empty list if the desk is not accepting
     /// requests.
-    async fn send_together(&self, desk: &DeskHost, items: &[(FirmOrder, OrderStep)]) -> Vec<(Attempt, Option<Answer>)> {
+    async fn send_together(
+        &self,
+        desk: &DeskHost,
+        items: &[(FirmOrder, OrderStep)],
+    ) -> Vec<(Attempt, Option<SettlementResult>)> {
         if !desk.has_started() {
             return Vec::new();
         }
@@ -231,7 +237,7 @@ impl Callers {
             (Err(EngineError::ReferenceTaken(_)), _) | (Ok(_), Err(EngineError::NotProposed(_)))
         );
         let is_restored = self.auditor.venue.now().era != attempt.began.era;
-        self.auditor.check(Property::AsWritten, !is_overtaken || is_restored, || {
+        self.auditor.check(Property::AsInstructed, !is_overtaken || is_restored, || {
             format!("{attempt} is overtaken by the next item of its request: {first:?}, {second:?}")
         });
     }
@@ -276,11 +282,11 @@ impl Callers {
         self.auditor.record_answer(&attempt, &format!("{outcome:?}"));
         match outcome {
             Ok(Outcome::Committed { record, .. }) => {
-                let is_booked = |era: &Era, batch| {
+                let is_booked = |era: &SimIncarnation, batch| {
                     era.books.of_order(order.number, batch).any(|it| it.transaction == record.transaction)
                 };
                 let is_true = self.auditor.venue.ever_since(attempt.began, is_booked);
-                self.auditor.check(Property::TrueAnswers, is_true, || format!("{attempt} is told {record:?}"));
+                self.auditor.check(Property::CorrectResponses, is_true, || format!("{attempt} is told {record:?}"));
             }
             Ok(Outcome::Unknown { .. }) => {}
             Ok(Outcome::Rejected { .. } | Outcome::Refused { .. }) | Err(_) => self.auditor.without_effect(&attempt),
@@ -295,20 +301,20 @@ impl Callers {
         let found = desk.ask(|engine| async move {
             let found = engine
                 .lookup()
-                .by_reference(&desk_engine::Sight::ALL, &reference, Some(trader.name().to_owned()))
+                .by_reference(&desk_engine::Visibility::ALL, &reference, Some(trader.name().to_owned()))
                 .await?;
             engine.presenter().view_of_found(&found).await.map(|view| (view, found.warning.is_some()))
         });
         let (is_true, answer) = match found.await {
             Some(Ok((view, is_unconfirmed))) => {
-                let shown = Shown::of(&view);
-                let is_shown = |era: &Era, batch| self.auditor.is_state_of(&order, &shown, era, batch);
-                let since = if is_unconfirmed { LedgerMoment::default() } else { began };
+                let shown = SettlementJson::of(&view);
+                let is_shown = |era: &SimIncarnation, batch| self.auditor.is_state_of(&order, &shown, era, batch);
+                let since = if is_unconfirmed { HistoryPoint::default() } else { began };
                 (self.auditor.venue.ever_since(since, is_shown), shown.to_string())
             }
             Some(Err(problem)) if problem.kind == ProblemKind::NotFound => {
                 let warns = problem.message.contains("pruned references");
-                let is_unused = |era: &Era, batch| {
+                let is_unused = |era: &SimIncarnation, batch| {
                     let mut used = era.books.of_order(order.number, batch).filter(|it| it.is_named_by(trader));
                     used.all(|booking| warns && self.auditor.may_be_forgotten(era, booking))
                 };
@@ -316,7 +322,7 @@ impl Callers {
             }
             Some(Err(_)) | None => return,
         };
-        self.auditor.check(Property::TrueAnswers, is_true, || {
+        self.auditor.check(Property::CorrectResponses, is_true, || {
             let (at, number, booked) = (desk.address(), order.number, self.auditor.booked(order.number));
             format!("{at} is asked for order {number} after batch {}, and answers {answer}; {booked}", began.batch)
         });
@@ -324,7 +330,7 @@ impl Callers {
 
     /// Describes an asset concurrently with an issuance of that asset.
     async fn describe_meanwhile(&self) {
-        let symbols: Vec<_> = DESCRIBED_LATE.into_iter().chain(UNISSUED).collect();
+        let symbols: Vec<_> = LATE_DESCRIBED_SYMBOLS.into_iter().chain(UNISSUED_SYMBOLS).collect();
         let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
         let issue = async {
             sleep(Duration::from_millis(self.dice.between(0..=40))).await;
@@ -344,7 +350,7 @@ impl Callers {
 }
 
 /// Starts the instructions of a request in order, as the desk's HTTP handler does, and waits for their results.
-async fn carry_out(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<Answer> {
+async fn carry_out(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<SettlementResult> {
     let (caller, mut begun): (Arc<dyn Caller>, _) = (Arc::new(KeyOwner), Vec::new());
     for (index, instruction) in instructions.into_iter().enumerate() {
         begun.push(engine.settler().begin(Arc::clone(&caller), index, instruction).await);

@@ -13,13 +13,13 @@ use super::books::Booking;
 use super::callers::Callers;
 use super::hosts::DeskHost;
 use super::orders::{FirmOrder, OrderStep, Trader};
-use super::responses::{Attempt, Shown};
-use super::venue::Era;
+use super::responses::{Attempt, SettlementJson};
+use super::venue::SimIncarnation;
 use crate::check::Property;
 
 const HEADER: &str = "action,reference,party,counterparty,deliver,receive,expires in,settlement date,status\n";
 /// The two last cells of a line that is not due.
-const NOT_DUE: [&str; 2] = ["2099-01-01,", ",on hold"];
+const NOT_DUE_CELLS: [&str; 2] = ["2099-01-01,", ",on hold"];
 /// How long the wallet may take to catch up before its user interrupts it.
 const WALLET_START_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -90,7 +90,7 @@ impl Callers {
             Some(receive) => ("trade", format!("{receive},{}s", order.open_seconds)),
             None => ("pay", ",".to_owned()),
         };
-        let due = self.dice.pick(&NOT_DUE).copied().filter(|_| matches!(step, OrderStep::Hold(_))).unwrap_or(",");
+        let due = self.dice.pick(&NOT_DUE_CELLS).copied().filter(|_| matches!(step, OrderStep::Hold(_))).unwrap_or(",");
         format!(
             "{action},{},{},{},{deliver},{receive},{due}\n",
             order.reference(&self.dice),
@@ -106,11 +106,11 @@ impl Callers {
             (Some(error), _) if attempt.step == OrderStep::Pay => return auditor.failed(attempt, error),
             // a side of a trade takes several steps, and may fail after the first
             (Some(_), _) => return,
-            (None, Some(view)) => auditor.shown(attempt, &Shown::of(view)),
+            (None, Some(view)) => auditor.shown(attempt, &SettlementJson::of(view)),
             (None, None) => {}
         }
         let actor = attempt.order.actor(attempt.step).party();
-        let is_true = |era: &Era, batch| {
+        let is_true = |era: &SimIncarnation, batch| {
             let mut state = era.books.state_of(number, batch);
             let has_moved = state.iter().any(|booking| booking.moves_money());
             state.retain(|booking| !booking.moves_money() || !auditor.may_be_forgotten(era, booking));
@@ -125,7 +125,7 @@ impl Callers {
                 LineStatus::Failed => false,
             }
         };
-        auditor.check(Property::TrueAnswers, auditor.venue.ever_since(attempt.began, is_true), || {
+        auditor.check(Property::CorrectResponses, auditor.venue.ever_since(attempt.began, is_true), || {
             format!("{attempt} is answered {:?}: {}; {}", report.status, report.detail(), auditor.booked(number))
         });
     }

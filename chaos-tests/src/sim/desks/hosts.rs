@@ -21,7 +21,7 @@ use crate::sim::clock::NodeClock;
 use crate::sim::world::{Simulation, TraceEvent};
 
 const DATA_DIR: &str = "/desk";
-const ENDPOINTS: usize = 3;
+const ENDPOINT_COUNT: usize = 3;
 const CLOCK_SKEW: Duration = Duration::from_millis(500);
 const STRATEGIES: [&str; 5] = ["shards:2:20", "shards:2:20", "batching:20", "serial", "per-position:4"];
 
@@ -161,7 +161,8 @@ impl DeskHost {
     pub(super) fn configure(&self, client: ClientBuilder) -> ClientBuilder {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
         let client = client.clock(clock.clone()).entropy(Arc::new(world.branch()));
-        (0..ENDPOINTS).fold(client, |client, place| client.node(Arc::new(VenueEndpoint::new(venue, address, place))))
+        (0..ENDPOINT_COUNT)
+            .fold(client, |client, place| client.node(Arc::new(VenueEndpoint::new(venue, address, place))))
     }
 
     /// Starts the desk unless it is already running.
@@ -183,7 +184,7 @@ impl DeskHost {
                 return self
                     .0
                     .world
-                    .violation(Property::Soundness, format!("{} does not start: {fault}", self.address()));
+                    .violation(Property::NoUnexpectedExits, format!("{} does not start: {fault}", self.address()));
             }
         };
         let running = group.spawn(Arc::clone(&engine).run());
@@ -212,7 +213,7 @@ impl DeskHost {
         };
         let engine = Engine::open(self.client(), options)?;
         engine.names().change(|book| {
-            Trader::NAMED.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
+            Trader::IN_ADDRESS_BOOK.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
             symbols().chain(day::SYMBOLS).try_for_each(|symbol| book.name_asset(asset(symbol)))
         })?;
         Ok(engine)
@@ -225,13 +226,13 @@ impl DeskHost {
             return;
         }
         let (world, words) = (&self.0.world, format!("{} stops: {fault}", self.address()));
-        world.count_checks(Property::Soundness, 1);
+        world.count_checks(Property::NoUnexpectedExits, 1);
         world.record(&TraceEvent::Note(&words));
         // A desk that starts during a restore may connect to both the old and the new cluster.
         let needs_new_journal = words.contains("--new-journal") && !matches!(fault, DeskFault::OtherIncarnation(_));
         let is_about_history = words.contains("--new-journal") || words.contains("restored separately");
         if !is_about_history || self.0.venue.now().era == self.state().journal_era {
-            world.violation(Property::Soundness, words);
+            world.violation(Property::NoUnexpectedExits, words);
         }
         self.crash();
         self.state().wants_new_journal |= needs_new_journal;

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::hosts::DeskHost;
 use super::venue::Venue;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::fault::SimFault;
 use crate::sim::nemesis::{FaultSchedule, ScheduledFault, SimNemesis};
 use crate::sim::options::SimulationOptions;
@@ -20,7 +20,7 @@ use crate::sim::provers::Provers;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// The faults of a cluster that its clients can tell apart.
-const OF_THE_CLUSTER: [SimFault; 8] = [
+const CLUSTER_FAULTS: [SimFault; 8] = [
     SimFault::CrashNode,
     SimFault::CrashLeader,
     SimFault::CrashAll,
@@ -35,7 +35,7 @@ const KIND_PER_MILLE: u32 = 600;
 /// Time between two faults, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=3_500;
 /// The range of outages that exceed the minimum history retention period, in milliseconds.
-const BEYOND_HISTORY_MILLIS: RangeInclusive<u64> = KEEP_HISTORY_MS_MIN + 1_000..=2 * KEEP_HISTORY_MS_MIN;
+const LONG_OUTAGE_MILLIS: RangeInclusive<u64> = KEEP_HISTORY_MS_MIN + 1_000..=2 * KEEP_HISTORY_MS_MIN;
 
 #[derive(Debug, Clone)]
 pub(super) struct DeskNemesis {
@@ -66,7 +66,7 @@ impl DeskNemesis {
     pub(super) async fn run(self, until: Duration) {
         let dice = self.world.branch();
         let of_desks = SimFault::value_variants().iter().copied().filter(|kind| kind.affects_desks());
-        let suitable = of_desks.chain(OF_THE_CLUSTER).filter(|kind| !self.options.day || kind.suits_a_day());
+        let suitable = of_desks.chain(CLUSTER_FAULTS).filter(|kind| !self.options.day || kind.suits_a_day());
         let drawn = suitable.filter(|_| dice.chance(KIND_PER_MILLE)).collect();
         let kinds: Vec<SimFault> = if self.options.kinds.is_empty() { drawn } else { self.options.kinds.clone() };
         let left_out: &BTreeSet<usize> = &self.options.left_out;
@@ -98,10 +98,10 @@ impl DeskNemesis {
 
     /// Injects one fault. Returns whether it took effect immediately.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults are the cluster's")]
-    fn cause(&self, kind: SimFault, dice: Dice, until: Duration) -> bool {
+    fn cause(&self, kind: SimFault, dice: SeededRng, until: Duration) -> bool {
         let Some(desk) = dice.pick(&self.desks) else { return false };
         let brief = Duration::from_millis(dice.between(1..=1_500));
-        let long = Duration::from_millis(dice.between(BEYOND_HISTORY_MILLIS));
+        let long = Duration::from_millis(dice.between(LONG_OUTAGE_MILLIS));
         match kind {
             SimFault::CrashDesk => self.crash_in_turn(desk, dice.between(0..=400), brief),
             SimFault::PauseDesk => restart(desk, long, |_| {}),
@@ -142,7 +142,7 @@ impl DeskNemesis {
     }
 
     /// Takes a backup now, and restores it a while later.
-    fn restore(&self, dice: Dice, until: Duration) -> bool {
+    fn restore(&self, dice: SeededRng, until: Duration) -> bool {
         let Self { world, venue, .. } = self.clone();
         drop(tokio::spawn(async move {
             let from = venue.present(|era| dice.pick(&era.cluster.nodes()).copied()).filter(|_| !venue.has_backup())?;

@@ -7,7 +7,7 @@ use desk_engine::Instruction;
 use ledger::{AssetType, Party};
 use serde_json::json;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The number of decimals in every asset description.
 pub(super) const DECIMALS: u8 = 2;
@@ -19,12 +19,12 @@ pub(super) const CASH: &str = "USD";
 /// A security that is never described.
 pub(super) const BOND: &str = "BOND";
 /// Assets that are issued at the start and may be described at any later time.
-pub(super) const DESCRIBED_LATE: [&str; 2] = ["LATEA", "LATEB"];
+pub(super) const LATE_DESCRIBED_SYMBOLS: [&str; 2] = ["LATEA", "LATEB"];
 /// Assets that may be issued and described at any time, even concurrently.
-pub(super) const UNISSUED: [&str; 3] = ["NEWA", "NEWB", "NEWC"];
+pub(super) const UNISSUED_SYMBOLS: [&str; 3] = ["NEWA", "NEWB", "NEWC"];
 
 /// Groups of spellings that look like the same reference. `#` stands for the order number.
-const SPELLINGS: [&[&str]; 3] =
+const REFERENCE_SPELLINGS: [&[&str]; 3] =
     [&["T-#"], &["INV-#", "INV-#\u{a0}", "INV-\u{200b}#", "\u{feff}INV-#"], &["M\u{fc}ller-#", "Mu\u{308}ller-#"]];
 
 /// A party in a desk simulation.
@@ -41,7 +41,7 @@ impl Trader {
     /// The traders that submit orders.
     pub(super) const ALL: [Self; 3] = [Self::Alice, Self::Bob, Self::Bank];
     /// Every trader in the address book, including those that appear only in a settlement day.
-    pub(super) const NAMED: [Self; 5] = [Self::Alice, Self::Bob, Self::Bank, Self::Carol, Self::Dave];
+    pub(super) const IN_ADDRESS_BOOK: [Self; 5] = [Self::Alice, Self::Bob, Self::Bank, Self::Carol, Self::Dave];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -59,7 +59,7 @@ impl Trader {
 
     pub(super) fn party(self) -> Party {
         static PARTIES: std::sync::LazyLock<[Party; 5]> =
-            std::sync::LazyLock::new(|| Trader::NAMED.map(|trader| trader.key().party()));
+            std::sync::LazyLock::new(|| Trader::IN_ADDRESS_BOOK.map(|trader| trader.key().party()));
         let [alice, bob, bank, carol, dave] = *PARTIES;
         match self {
             Self::Alice => alice,
@@ -78,7 +78,7 @@ pub(super) fn asset(symbol: &str) -> AssetType {
 
 /// Returns the symbols of all assets that orders use.
 pub(super) fn symbols() -> impl Iterator<Item = &'static str> {
-    [CASH, BOND].into_iter().chain(DESCRIBED_LATE).chain(UNISSUED)
+    [CASH, BOND].into_iter().chain(LATE_DESCRIBED_SYMBOLS).chain(UNISSUED_SYMBOLS)
 }
 
 /// An amount as a firm writes it, with or without a decimal point.
@@ -96,7 +96,7 @@ impl WrittenAmount {
     }
 
     /// Draws a random amount, which the payer can usually afford.
-    pub(super) fn draw(dice: &Dice, symbol: &'static str) -> Self {
+    pub(super) fn draw(dice: &SeededRng, symbol: &'static str) -> Self {
         let before_point = if dice.chance(30) { 90_000_000 } else { dice.between(1..=90) };
         let has_point = symbol != BOND && dice.chance(if symbol == CASH { 600 } else { 250 });
         Self { symbol, before_point, after_point: has_point.then(|| dice.between(0..=99)) }
@@ -171,7 +171,7 @@ impl FirmOrder {
     }
 
     /// Returns the order's reference in a random spelling.
-    pub(super) fn reference(&self, dice: &Dice) -> String {
+    pub(super) fn reference(&self, dice: &SeededRng) -> String {
         self.spelled(dice.pick(self.spellings()))
     }
 
@@ -181,7 +181,12 @@ impl FirmOrder {
     }
 
     fn spellings(&self) -> &'static [&'static str] {
-        SPELLINGS.iter().cycle().nth(usize::try_from(self.number % 3).unwrap_or_default()).copied().unwrap_or_default()
+        REFERENCE_SPELLINGS
+            .iter()
+            .cycle()
+            .nth(usize::try_from(self.number % 3).unwrap_or_default())
+            .copied()
+            .unwrap_or_default()
     }
 
     fn spelled(&self, spelling: Option<&&str>) -> String {
@@ -206,7 +211,7 @@ impl FirmOrder {
     }
 
     /// Builds the desk instruction for `step` from its JSON form.
-    pub(super) fn instruction(&self, step: OrderStep, dice: &Dice) -> Instruction {
+    pub(super) fn instruction(&self, step: OrderStep, dice: &SeededRng) -> Instruction {
         let actor = self.actor(step);
         let (other, deliver, receive) = self.side_of(actor);
         let (other, deliver, receive) = (other.name(), deliver.to_string(), receive.map(|it| it.to_string()));

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use desk_engine::{
-    Engine, ReadEvents, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementStatus, Sight,
+    Engine, ReadEvents, ReadPage, ReadRequest, ReaderPosition, SettlementFilter, SettlementStatus, Visibility,
 };
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
 
-use super::books::{Booking, Books, Sums};
+use super::books::{AssetTotals, Booking, Books};
 use super::callers::Callers;
 use super::hosts::DeskHost;
 use super::orders::Trader;
-use super::responses::Shown;
-use super::venue::Era;
+use super::responses::SettlementJson;
+use super::venue::SimIncarnation;
 use crate::check::Property;
 
 /// How long an event reader stays connected without receiving an event.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
-const PAGE_SETTLEMENTS: usize = 15;
+const SETTLEMENTS_PER_PAGE: usize = 15;
 
 fn is_followed(booking: &Booking) -> bool {
     booking.involves(Trader::Alice) || booking.involves(Trader::Bank)
@@ -78,7 +78,7 @@ impl EventReader {
         let (auditor, after) = (self.callers.auditor.clone(), self.after);
         let wanted = self.callers.dice.between(1..=8);
         let Some((items, ended)) = desk.ask(|engine| events_after(engine, after, wanted)).await else { return };
-        let continued = |era: &Era| self.continued_by(&era.books, &items);
+        let continued = |era: &SimIncarnation| self.continued_by(&era.books, &items);
         // A desk that has not yet noticed a restore returns events that were undone. The reader gets an error when it
         // resumes after them.
         let got = auditor.venue.eras().iter().rev().find_map(continued);
@@ -104,13 +104,13 @@ impl EventReader {
 
     /// Returns the bookings that match `items`, if `books` starts with the events that the reader has seen and
     /// continues with exactly these items.
-    fn continued_by(&self, books: &Books, items: &[Shown]) -> Option<Vec<Booking>> {
+    fn continued_by(&self, books: &Books, items: &[SettlementJson]) -> Option<Vec<Booking>> {
         let mut followed = books.bookings.iter().filter(|booking| is_followed(booking));
         (items.is_empty() || followed.by_ref().take(self.known.len()).eq(&self.known)).then_some(())?;
         items.iter().map(|shown| followed.next().filter(|booking| shown.is(booking)).cloned()).collect()
     }
 
-    fn add_up(&mut self, shown: &Shown) {
+    fn add_up(&mut self, shown: &SettlementJson) {
         for [payer, receiver, asset, minor_units] in shown.legs() {
             let sign = i128::from(receiver == Trader::Alice.name()) - i128::from(payer == Trader::Alice.name());
             *self.balances.entry(asset.to_owned()).or_default() +=
@@ -127,7 +127,7 @@ impl EventReader {
         let eras = self.callers.auditor.venue.eras();
         let Some(books) = eras.last().filter(|_| eras.len() == began.era + 1).map(|era| &era.books) else { return };
         let passed = books.bookings.iter().filter(|booking| is_followed(booking) && booking.position <= position);
-        let sums: Sums = books.holdings(Trader::Alice, position);
+        let sums: AssetTotals = books.holdings(Trader::Alice, position);
         (self.after, self.known) = (after, passed.cloned().collect());
         self.balances = sums.into_iter().map(|(asset, sum)| (asset.to_string(), sum)).collect();
     }
@@ -166,7 +166,7 @@ pub(super) async fn read_list(callers: Callers) {
     for shown in listed.iter().filter(|shown| shown.text("status") != "unknown") {
         let before = books.settlements(began.batch).into_iter();
         let is_true = before.chain(books.bookings.iter().filter(|it| it.batch > began.batch)).any(|it| shown.is(it));
-        auditor.check(Property::TrueAnswers, is_true, || {
+        auditor.check(Property::CorrectResponses, is_true, || {
             format!("a list that begins after batch {} has {shown}", began.batch)
         });
     }
@@ -180,8 +180,8 @@ pub(super) async fn read_confined(callers: &Callers) {
             let filter = SettlementFilter { sight, ..SettlementFilter::default() };
             engine.reader().page(ReadRequest { filter, after: None, skip_gaps: true }, false, usize::MAX)
         };
-        let confined = page(Sight::confined_to([bank].into())).await.ok()?;
-        Some((confined.records, page(Sight::ALL).await.ok()?.records))
+        let confined = page(Visibility::confined_to([bank].into())).await.ok()?;
+        Some((confined.records, page(Visibility::ALL).await.ok()?.records))
     };
     let Some(desk) = callers.desks.first() else { return };
     let Some((confined, mut all)) = desk.ask(list).await.flatten() else { return };
@@ -193,7 +193,11 @@ pub(super) async fn read_confined(callers: &Callers) {
 
 /// Reads from the event stream up to `reads_max` times, or until it is idle. Returns the events and any error that
 /// ended the stream.
-async fn events_after(engine: Arc<Engine>, after: ReaderPosition, times: u64) -> (Vec<Shown>, Result<(), Problem>) {
+async fn events_after(
+    engine: Arc<Engine>,
+    after: ReaderPosition,
+    times: u64,
+) -> (Vec<SettlementJson>, Result<(), Problem>) {
     let mut items = Vec::new();
     let reading = async {
         let mut cursor = engine.reader().events(ReadRequest { after: Some(after), ..ReadRequest::default() }).await?;
@@ -201,7 +205,7 @@ async fn events_after(engine: Arc<Engine>, after: ReaderPosition, times: u64) ->
             let Ok(next) = timeout(IDLE_TIMEOUT, cursor.next()).await else { break };
             match next? {
                 ReadEvents::Events(records) => {
-                    items.extend(engine.presenter().views(&records, None).await?.iter().map(Shown::of));
+                    items.extend(engine.presenter().views(&records, None).await?.iter().map(SettlementJson::of));
                 }
                 ReadEvents::Gap(gap) => return Err(Problem::new(ProblemKind::PositionUnavailable, format!("{gap:?}"))),
             }
@@ -216,9 +220,10 @@ async fn list_after(
     engine: Arc<Engine>,
     after: Option<ReaderPosition>,
     only_open: bool,
-) -> Result<(Vec<Shown>, ReadPage), Problem> {
+) -> Result<(Vec<SettlementJson>, ReadPage), Problem> {
     let filter =
         SettlementFilter { status: only_open.then_some(SettlementStatus::Open), ..SettlementFilter::default() };
-    let page = engine.reader().page(ReadRequest { filter, after, skip_gaps: false }, false, PAGE_SETTLEMENTS).await?;
-    Ok((engine.presenter().views(&page.records, None).await?.iter().map(Shown::of).collect(), page))
+    let page =
+        engine.reader().page(ReadRequest { filter, after, skip_gaps: false }, false, SETTLEMENTS_PER_PAGE).await?;
+    Ok((engine.presenter().views(&page.records, None).await?.iter().map(SettlementJson::of).collect(), page))
 }

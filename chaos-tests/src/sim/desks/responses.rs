@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::books::{Booking, Books};
 use super::orders::{FirmOrder, OrderStep, Trader, order_number};
-use super::venue::{Era, LedgerMoment, Venue};
+use super::venue::{HistoryPoint, SimIncarnation, Venue};
 use crate::check::Property;
 use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -20,16 +20,16 @@ pub(super) struct Attempt {
     place: usize,
     pub(super) order: FirmOrder,
     pub(super) step: OrderStep,
-    pub(super) began: LedgerMoment,
+    pub(super) began: HistoryPoint,
     /// False once the sender has received a response that says the attempt had no effect.
     may_have_effect: bool,
 }
 
 /// The JSON form of a settlement that a desk returned.
 #[derive(Debug, Clone)]
-pub(super) struct Shown(Value);
+pub(super) struct SettlementJson(Value);
 
-impl Shown {
+impl SettlementJson {
     pub(super) fn of(view: &SettlementView) -> Self {
         Self(serde_json::to_value(view).unwrap_or_default())
     }
@@ -64,7 +64,7 @@ impl Shown {
     }
 }
 
-impl std::fmt::Display for Shown {
+impl std::fmt::Display for SettlementJson {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let [reference, status, position] = ["reference", "status", "position"].map(|field| self.text(field));
         let amounts: Vec<&str> = self.legs().map(|[.., minor_units]| minor_units).collect();
@@ -110,7 +110,7 @@ impl Auditor {
     }
 
     pub(super) fn record_answer(&self, attempt: &Attempt, answer: &str) {
-        self.world.record(&TraceEvent::Answered { client: attempt.number(), answer });
+        self.world.record(&TraceEvent::Responded { client: attempt.number(), answer });
     }
 
     /// Records that the response to `attempt` said that it had no effect.
@@ -121,31 +121,31 @@ impl Auditor {
     /// Checks the response to an instruction. `response` is `None` if no response arrived.
     pub(super) fn answered(&self, attempt: &Attempt, answer: Option<&Result<SettlementView, EngineError>>) {
         match answer {
-            Some(Ok(view)) => self.shown(attempt, &Shown::of(view)),
+            Some(Ok(view)) => self.shown(attempt, &SettlementJson::of(view)),
             Some(Err(error)) => self.failed(attempt, error),
             None => self.record_answer(attempt, "nothing"),
         }
     }
 
     /// Checks that the settlement returned for `attempt` matches the state of its order at some time during the call.
-    pub(super) fn shown(&self, attempt: &Attempt, shown: &Shown) {
+    pub(super) fn shown(&self, attempt: &Attempt, shown: &SettlementJson) {
         self.record_answer(attempt, &shown.to_string());
         let Attempt { order, step, began, .. } = attempt;
-        let is_shown = |era: &Era, batch| self.is_state_of(order, shown, era, batch);
-        self.check(Property::TrueAnswers, self.venue.ever_since(*began, is_shown), || {
+        let is_shown = |era: &SimIncarnation, batch| self.is_state_of(order, shown, era, batch);
+        self.check(Property::CorrectResponses, self.venue.ever_since(*began, is_shown), || {
             format!("{attempt} is answered with {shown}; {}", self.booked(order.number))
         });
         let names_amounts = !matches!(step, OrderStep::Withdraw | OrderStep::Reject | OrderStep::Hold(_));
         let eras = self.venue.eras();
-        for Era { books, .. } in eras.iter().skip(began.era) {
+        for SimIncarnation { books, .. } in eras.iter().skip(began.era) {
             let Some(booking) = books.of_order(order.number, u64::MAX).find(|it| shown.is(it)) else { continue };
-            self.check(Property::AsWritten, !names_amounts || books.is_as_written(&booking.legs, order), || {
+            self.check(Property::AsInstructed, !names_amounts || books.is_as_written(&booking.legs, order), || {
                 format!("{attempt} is confirmed with {shown}")
             });
             let has_caused_it = books.batch > began.batch && booking.batch > began.batch;
             let moved_before = books.of_order(order.number, began.batch).any(Booking::moves_money);
             self.check(
-                Property::Once,
+                Property::AtMostOnce,
                 !(has_caused_it && moved_before && booking.moves_money()) || shown.warns(),
                 || format!("{attempt} moves money again, and its answer does not warn of that: {shown}"),
             );
@@ -161,25 +161,25 @@ impl Auditor {
         }
         self.without_effect(attempt);
         let is_limit = matches!(error, EngineError::Rejected(it) if matches!(**it, Rejection::ValidityTooLong { .. }));
-        self.check(Property::TrueAnswers, !is_limit, || format!("{attempt} is refused for good: {error}"));
+        self.check(Property::CorrectResponses, !is_limit, || format!("{attempt} is refused for good: {error}"));
         if matches!(error, EngineError::Problem(_) | EngineError::NotSent(_)) {
             return;
         }
-        let is_still_to_do = |era: &Era, batch| {
+        let is_still_to_do = |era: &SimIncarnation, batch| {
             let done =
                 era.books.of_order(attempt.order.number, batch).find(|it| attempt.is_carried_out_by(&era.books, it));
             done.is_none() || self.may_have_forgotten(era, &attempt.order)
         };
-        self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_still_to_do), || {
+        self.check(Property::CorrectResponses, self.venue.ever_since(attempt.began, is_still_to_do), || {
             format!("{attempt} was carried out before, and is told {error}; {}", self.booked(attempt.order.number))
         });
-        let is_taken = |era: &Era, batch| {
+        let is_taken = |era: &SimIncarnation, batch| {
             let is_swap = matches!(attempt.step, OrderStep::Swap(_));
             era.books.of_order(attempt.order.number, batch).any(|booking| {
                 booking.is_named_by(attempt.order.actor(attempt.step)) || (is_swap && !booking.named_by.is_empty())
             })
         };
-        let is_unproposed = |era: &Era, batch| {
+        let is_unproposed = |era: &SimIncarnation, batch| {
             !era.books.of_order(attempt.order.number, batch).any(|it| {
                 it.kind == EventKind::Proposed
                     && it.is_named_by(attempt.order.party)
@@ -187,12 +187,12 @@ impl Auditor {
             }) || self.may_have_forgotten(era, &attempt.order)
         };
         if matches!(error, EngineError::NotProposed(_)) {
-            self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_unproposed), || {
+            self.check(Property::CorrectResponses, self.venue.ever_since(attempt.began, is_unproposed), || {
                 format!("{attempt} is told {error}; {}", self.booked(attempt.order.number))
             });
         }
         if matches!(error, EngineError::ReferenceTaken(_)) {
-            self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_taken), || {
+            self.check(Property::CorrectResponses, self.venue.ever_since(attempt.began, is_taken), || {
                 format!("{attempt} has a new reference, and is told {error}")
             });
         }
@@ -200,35 +200,41 @@ impl Auditor {
 
     /// Checks that a dry run correctly reports whether its instruction has already been executed.
     pub(super) fn forecast(&self, attempt: &Attempt, repeats: bool) {
-        let is_true = |era: &Era, batch| {
+        let is_true = |era: &SimIncarnation, batch| {
             let mut bookings = era.books.of_order(attempt.order.number, batch);
             let done = bookings.find(|booking| attempt.is_carried_out_by(&era.books, booking));
             done.is_some() == repeats || self.may_have_forgotten(era, &attempt.order)
         };
-        self.check(Property::TrueAnswers, self.venue.ever_since(attempt.began, is_true), || {
+        self.check(Property::CorrectResponses, self.venue.ever_since(attempt.began, is_true), || {
             format!("the dry run of {attempt} says `repeats: {repeats}`; {}", self.booked(attempt.order.number))
         });
     }
 
     /// Whether the ledger may have pruned the reference of `booking`.
-    pub(super) const fn may_be_forgotten(&self, era: &Era, booking: &Booking) -> bool {
+    pub(super) const fn may_be_forgotten(&self, era: &SimIncarnation, booking: &Booking) -> bool {
         self.forgets_references && booking.batch < era.kept_from
     }
 
     /// Whether `settlement` matches the state of `order` after `batch`, or has the status "unknown" because the ledger
     /// may have pruned the order's outcome.
-    pub(super) fn is_state_of(&self, order: &FirmOrder, shown: &Shown, era: &Era, batch: u64) -> bool {
+    pub(super) fn is_state_of(
+        &self,
+        order: &FirmOrder,
+        shown: &SettlementJson,
+        era: &SimIncarnation,
+        batch: u64,
+    ) -> bool {
         era.books.state_of(order.number, batch).into_iter().any(|booking| shown.is(booking))
             || (shown.text("status") == SettlementStatus::Unknown.name() && self.may_have_forgotten(era, order))
     }
 
-    fn may_have_forgotten(&self, era: &Era, order: &FirmOrder) -> bool {
+    fn may_have_forgotten(&self, era: &SimIncarnation, order: &FirmOrder) -> bool {
         era.books.of_order(order.number, u64::MAX).any(|booking| self.may_be_forgotten(era, booking))
     }
 
     /// Describes the ledger events of an order, for use in a violation message.
     pub(super) fn booked(&self, order: u64) -> String {
-        let of_era = |era: &Era| {
+        let of_era = |era: &SimIncarnation| {
             let events =
                 era.books.of_order(order, u64::MAX).map(|it| format!("{} in batch {}", it.kind.name(), it.batch));
             format!("[{}] of {} batches", events.collect::<Vec<_>>().join(", "), era.books.batch)
@@ -241,35 +247,37 @@ impl Auditor {
         let attempts = lock(&self.attempts).clone();
         for (number, era) in self.venue.eras().iter().enumerate() {
             for event in &era.books.unexplained {
-                self.world.violation(Property::AsWritten, format!("no order has {event}"));
+                self.world.violation(Property::AsInstructed, format!("no order has {event}"));
             }
             for booking in era.books.bookings.iter().filter(|booking| booking.batch > era.restored_at) {
-                let before = LedgerMoment { era: number, batch: booking.batch };
+                let before = HistoryPoint { era: number, batch: booking.batch };
                 let earlier = attempts.iter().filter(|it| it.order.number == booking.order && it.began < before);
                 self.check_booking(era, booking, &earlier.filter(|it| it.can_cause(booking.kind)).collect::<Vec<_>>());
             }
         }
     }
 
-    fn check_booking(&self, era: &Era, booking: &Booking, asked: &[&Attempt]) {
+    fn check_booking(&self, era: &SimIncarnation, booking: &Booking, asked: &[&Attempt]) {
         let Booking { order, batch, kind, legs, .. } = booking;
         let what = format!("order {order} is {} in batch {batch}", kind.name());
         let is_first = |earlier: &Booking| earlier.position < booking.position && earlier.moves_money();
         let first =
             era.books.of_order(*order, *batch).filter(|it| is_first(it)).last().filter(|_| booking.moves_money());
-        self.check(Property::Once, first.is_none_or(|first| self.may_be_forgotten(era, first)), || {
+        self.check(Property::AtMostOnce, first.is_none_or(|first| self.may_be_forgotten(era, first)), || {
             format!("{what}, and had moved money in batch {}", first.map_or(0, |first| first.batch))
         });
         if *kind == EventKind::Expired {
             return;
         }
         let as_written: Vec<_> = asked.iter().filter(|it| era.books.is_as_written(legs, &it.order)).collect();
-        self.check(Property::AsWritten, !as_written.is_empty(), || {
+        self.check(Property::AsInstructed, !as_written.is_empty(), || {
             let written: Vec<String> = asked.iter().map(ToString::to_string).collect();
             format!("{what} with {legs:?}, and this was written: {written:?}")
         });
         let is_wanted = as_written.is_empty() || as_written.iter().any(|attempt| attempt.may_have_effect);
-        self.check(Property::TrueAnswers, is_wanted, || format!("{what}, although every sender was told of no effect"));
+        self.check(Property::CorrectResponses, is_wanted, || {
+            format!("{what}, although every sender was told of no effect")
+        });
     }
 }
 

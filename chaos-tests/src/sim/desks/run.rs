@@ -23,11 +23,11 @@ use crate::sim::run::{RunArtifacts, SeedReport};
 use crate::sim::world::Simulation;
 
 /// The virtual time of one step, chosen so that a run lasts several times the minimum history retention period.
-pub(super) const STEP: Duration = Duration::from_millis(1_250);
+pub(super) const STEP_DURATION: Duration = Duration::from_millis(1_250);
 /// How long desks and callers may take to recover after the last fault.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Share of ledgers that start with the last protocol version that prunes references with the history, in thousandths.
-const OLDER_PER_MILLE: u32 = 150;
+const OLD_PROTOCOL_PER_MILLE: u32 = 150;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
     let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
@@ -60,7 +60,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     let is_prepared = timeout(RECOVERY_TIMEOUT, Box::pin(preparing)).await == Ok(true);
     auditor.check(Property::Recovery, is_prepared, || "the firms get no funds before the first fault".to_owned());
     if is_prepared {
-        let until = world.now() + STEP * options.steps;
+        let until = world.now() + STEP_DURATION * options.steps;
         let nemesis = DeskNemesis::new(&world, &venue, &desks, &wallet, &options, &artifacts.schedule);
         let faults = options.faults.then(|| tokio::spawn(nemesis.run(until)));
         let reader = tokio::spawn(EventReader::new(&callers).run(until));
@@ -68,7 +68,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         calls.extend(faults);
         let recovering = async {
             let have_ended = join_all(calls).await.iter().all(Result::is_ok);
-            auditor.check(Property::Soundness, have_ended, || "the simulator itself panicked".to_owned());
+            auditor.check(Property::NoUnexpectedExits, have_ended, || "the simulator itself panicked".to_owned());
             pay_at_every_desk(&callers).await;
             if let Ok(reader) = reader.await {
                 reader.finish().await;
@@ -137,7 +137,7 @@ pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
         bundles_in_flight_max: 4,
         provers: Vec::new(),
         keep_history_ms: world.chance(700).then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if world.chance(OLDER_PER_MILLE) { Protocol::REGISTRY } else { Protocol::NEWEST },
+        protocol: if world.chance(OLD_PROTOCOL_PER_MILLE) { Protocol::REGISTRY } else { Protocol::NEWEST },
         lie: None,
         certificates: 1,
         appointment: None,

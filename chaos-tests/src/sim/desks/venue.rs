@@ -21,14 +21,14 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A point in the ledger's history: the number of restores so far, and the last batch that any replica has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LedgerMoment {
+pub(super) struct HistoryPoint {
     pub(super) era: usize,
     pub(super) batch: u64,
 }
 
 /// One incarnation of the cluster, from its creation or restore until the next restore.
 #[derive(Debug)]
-pub(super) struct Era {
+pub(super) struct SimIncarnation {
     pub(super) network: SimNetwork,
     pub(super) cluster: SimCluster,
     pub(super) ledger: Addressee,
@@ -54,7 +54,7 @@ struct PreparedRestore {
 pub(super) struct Venue {
     world: Simulation,
     options: ClusterOptions,
-    eras: Arc<Mutex<Vec<Era>>>,
+    eras: Arc<Mutex<Vec<SimIncarnation>>>,
     backup: Arc<Mutex<Option<PreparedRestore>>>,
 }
 
@@ -66,15 +66,22 @@ impl Venue {
         cluster.bootstrap().await;
         let incarnation = cluster.replica(1).and_then(|(_, replica)| replica.state().registry());
         let ledger = Addressee::new(cluster.identity().cluster, incarnation.map(|it| *it.incarnation.as_bytes()));
-        let first =
-            Era { network, cluster, ledger, observations, restored_at: 0, kept_from: 1, books: Books::default() };
+        let first = SimIncarnation {
+            network,
+            cluster,
+            ledger,
+            observations,
+            restored_at: 0,
+            kept_from: 1,
+            books: Books::default(),
+        };
         Self { world: world.clone(), options, eras: Arc::new(Mutex::new(vec![first])), backup: Arc::default() }
     }
 
     /// Returns all incarnations of the cluster, after updating the model with new batches.
-    pub(super) fn eras(&self) -> MutexGuard<'_, Vec<Era>> {
+    pub(super) fn eras(&self) -> MutexGuard<'_, Vec<SimIncarnation>> {
         let mut eras = lock(&self.eras);
-        if let Some(Era { observations, books, cluster, kept_from, .. }) = eras.last_mut() {
+        if let Some(SimIncarnation { observations, books, cluster, kept_from, .. }) = eras.last_mut() {
             while let Some(batch) = observations.batch(books.batch + 1) {
                 books.add(&batch);
             }
@@ -85,17 +92,17 @@ impl Venue {
     }
 
     /// Calls `read` with the current incarnation.
-    pub(super) fn present<T>(&self, read: impl FnOnce(&Era) -> T) -> T {
+    pub(super) fn present<T>(&self, read: impl FnOnce(&SimIncarnation) -> T) -> T {
         read(lock(&self.eras).last().expect("a venue has at least one incarnation"))
     }
 
-    pub(super) fn now(&self) -> LedgerMoment {
+    pub(super) fn now(&self) -> HistoryPoint {
         let eras = self.eras();
-        LedgerMoment { era: eras.len() - 1, batch: eras.last().map_or(0, |era| era.books.batch) }
+        HistoryPoint { era: eras.len() - 1, batch: eras.last().map_or(0, |era| era.books.batch) }
     }
 
     /// Whether `holds` is true after at least one batch between `since` and now.
-    pub(super) fn ever_since(&self, since: LedgerMoment, holds: impl Fn(&Era, u64) -> bool) -> bool {
+    pub(super) fn ever_since(&self, since: HistoryPoint, holds: impl Fn(&SimIncarnation, u64) -> bool) -> bool {
         self.eras().iter().enumerate().skip(since.era).any(|(number, era)| {
             let first = if number == since.era { since.batch } else { era.restored_at };
             let later = era.books.bookings.iter().map(|booking| booking.batch).filter(|batch| *batch > first);
@@ -140,7 +147,7 @@ impl Venue {
         let started = cluster.clone();
         drop(tokio::spawn(async move { started.start(successor).await }));
         let books = Books::default();
-        eras.push(Era { network, cluster, ledger, observations, restored_at: batch, kept_from: 1, books });
+        eras.push(SimIncarnation { network, cluster, ledger, observations, restored_at: batch, kept_from: 1, books });
         Some(())
     }
 }

@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use storage::{StorageFault, Table};
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The effect of a corrupt file. Every kind also fails the checksum of the whole file.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -37,7 +37,7 @@ pub enum CorruptFile {
 }
 
 impl Corruption {
-    pub(in crate::sim) fn draw(dice: &Dice) -> Self {
+    pub(in crate::sim) fn draw(dice: &SeededRng) -> Self {
         match dice.between(0..=5) {
             0 => Self::Latent,
             1 => Self::Metadata,
@@ -62,7 +62,7 @@ impl Corruption {
 }
 
 impl CorruptFile {
-    pub(in crate::sim) fn draw(dice: &Dice) -> Self {
+    pub(in crate::sim) fn draw(dice: &SeededRng) -> Self {
         let files = [Self::New, Self::New, Self::Shared, Self::Shared, Self::SnapshotOnly, Self::Incoming];
         dice.pick(&files).copied().unwrap_or(Self::New)
     }

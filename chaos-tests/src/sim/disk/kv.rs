@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use storage::kv::SNAPSHOTS_KEPT;
+use storage::kv::SNAPSHOTS_RETAINED;
 use storage::{
     DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
     ScrubStep, SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
 };
 
-use self::snapshot::{CONTENT, SimSnapshot, SimSnapshotSink};
-use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUBBED_BYTES, survivors};
+use self::snapshot::{CONTENT_FILE, SimSnapshot, SimSnapshotSink};
+use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUB_ITEM_BYTES, survivors};
 use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::Simulation;
@@ -307,7 +307,7 @@ impl KvStore for SimKvStore {
         state.was_hashed = is_known;
         let snapshot = Arc::new(SimSnapshot::new(label, content, hash));
         state.snapshots.push_back(Arc::clone(&snapshot));
-        if state.snapshots.len() > SNAPSHOTS_KEPT {
+        if state.snapshots.len() > SNAPSHOTS_RETAINED {
             state.snapshots.pop_front();
         }
         drop(state);
@@ -329,15 +329,15 @@ impl KvStore for SimKvStore {
         let state = self.lock_for_write()?;
         let (rows, corruption) = match content {
             DetachedContent::Empty => (KvRows::new(), None),
-            DetachedContent::Present => (state.written.clone(), state.corruption.clone()),
+            DetachedContent::Current => (state.written.clone(), state.corruption.clone()),
             DetachedContent::Checkpoint(source) => {
                 // Release the lock first, because a failed read writes the node's integrity record.
                 drop(state);
-                let content = source.read(CONTENT, 0, usize::MAX)?;
+                let content = source.read(CONTENT_FILE, 0, usize::MAX)?;
                 snapshot::decode(&content).ok_or_else(|| self.medium.mismatch("unreadable content"))?
             }
         };
-        Ok(Box::new(SimDetached {
+        Ok(Box::new(SimDetachedTables {
             medium: self.medium.clone(),
             life: self.life,
             rows: Mutex::new(rows),
@@ -355,9 +355,9 @@ impl KvStore for SimKvStore {
                     DataKind::Snapshot => newest.and_then(|it| it.corruption().inspect(|_| it.discard())),
                     DataKind::Tables | DataKind::Log => state.corruption.clone(),
                 };
-                found.map_or(Ok(ScrubStep::last(SCRUBBED_BYTES)), |corruption| Err(corruption.fault(&medium.name)))
+                found.map_or(Ok(ScrubStep::last(SCRUB_ITEM_BYTES)), |corruption| Err(corruption.fault(&medium.name)))
             };
-            ScrubItem { kind, name: format!("{kind:?}"), bytes: SCRUBBED_BYTES, step: Box::new(step) }
+            ScrubItem { kind, name: format!("{kind:?}"), bytes: SCRUB_ITEM_BYTES, step: Box::new(step) }
         };
         Ok([DataKind::Tables, DataKind::Snapshot].map(item).into())
     }
@@ -390,14 +390,14 @@ impl KvStore for SimKvStore {
 
 /// Tables that are separate from a store's own, and become invalid together with that store.
 #[derive(Debug)]
-struct SimDetached {
+struct SimDetachedTables {
     medium: KvMedium,
     life: u64,
     rows: Mutex<KvRows>,
     corruption: Option<Corruption>,
 }
 
-impl DetachedTables for SimDetached {
+impl DetachedTables for SimDetachedTables {
     fn scan(
         &self,
         table: Table,

@@ -11,13 +11,13 @@ use storage::{DataKind, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, ScrubIt
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{DiskConditions, DiskPart, SCRUBBED_BYTES, survivors};
+use super::{DiskConditions, DiskPart, SCRUB_ITEM_BYTES, survivors};
 use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// The extra sync delay when an injected bug acknowledges writes before they are synced.
-const LATE_SYNC: Duration = Duration::from_millis(300);
+const LATE_SYNC_DELAY: Duration = Duration::from_millis(300);
 
 /// The storage of a log. Clones are the same medium.
 #[derive(Debug, Clone)]
@@ -38,13 +38,13 @@ struct LogMediumState {
     written: LogContent,
     /// `durable` at the time of the last roll-back.
     earlier: Option<LogContent>,
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueuedBatch>,
     syncing: bool,
     metrics: LogMetrics,
 }
 
 #[derive(Debug)]
-struct Queued {
+struct QueuedBatch {
     batch: LogBatch,
     done: oneshot::Sender<Result<(), StorageFault>>,
 }
@@ -218,7 +218,7 @@ impl LogMedium {
                 state.queue.len()
             };
             let late = self.state().queue.iter().any(|queued| self.acknowledges_early(&queued.batch));
-            let late = if late { LATE_SYNC } else { Duration::ZERO };
+            let late = if late { LATE_SYNC_DELAY } else { Duration::ZERO };
             sleep(self.world.pause(&self.conditions.sync()) + late).await;
             let mut state = self.state();
             if state.life != life {
@@ -313,7 +313,7 @@ impl SimLogEngine {
             drop(done.send(Ok(())));
             return Ok(durable);
         }
-        state.queue.push_back(Queued { batch, done });
+        state.queue.push_back(QueuedBatch { batch, done });
         if !std::mem::replace(&mut state.syncing, true) {
             drop(seams::tasks::spawn(self.medium.clone().sync(self.life)));
         }
@@ -369,8 +369,8 @@ impl LogEngine for SimLogEngine {
 
     fn scrub_items(&self) -> Vec<ScrubItem> {
         let log = Self { medium: self.medium.clone(), life: self.life };
-        let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::last(SCRUBBED_BYTES));
-        vec![ScrubItem { kind: DataKind::Log, name: "Log".to_owned(), bytes: SCRUBBED_BYTES, step: Box::new(step) }]
+        let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::last(SCRUB_ITEM_BYTES));
+        vec![ScrubItem { kind: DataKind::Log, name: "Log".to_owned(), bytes: SCRUB_ITEM_BYTES, step: Box::new(step) }]
     }
 
     fn metrics(&self) -> LogMetrics {

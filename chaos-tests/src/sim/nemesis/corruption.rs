@@ -6,7 +6,7 @@ use std::time::Duration;
 use sequencer::NodeId;
 use tokio::time::sleep;
 
-use super::{LOOK_INTERVAL, SimNemesis};
+use super::{OPERATOR_CHECK_INTERVAL, SimNemesis};
 use crate::check::Property;
 use crate::sim::disk::{CorruptFile, Corruption};
 
@@ -15,7 +15,7 @@ use crate::sim::disk::{CorruptFile, Corruption};
 const CORRUPTIONS_PER_DISK_MAX: u32 = 4;
 /// The number of task polls after which a repair is interrupted. `REPAIR_WRITES` is the equivalent in disk writes. Both
 /// ranges span a whole repair.
-const REPAIR_TURNS: RangeInclusive<u64> = 0..=120;
+const REPAIR_POLLS: RangeInclusive<u64> = 0..=120;
 const REPAIR_WRITES: RangeInclusive<u64> = 1..=40;
 /// How long all repairs may take when no fault is active.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,14 +54,14 @@ impl SimNemesis {
         }
         self.world.tally("a repair is interrupted");
         if self.dice.chance(500) {
-            self.crash_after(id, self.dice.between(REPAIR_TURNS));
+            self.crash_after(id, self.dice.between(REPAIR_POLLS));
         } else {
             self.cluster.disk(id).conditions().fail_after(self.dice.between(REPAIR_WRITES));
         }
     }
 
     pub(super) async fn await_repairs(&self) {
-        let (deadline, mut look_due) = (self.world.now() + REPAIR_TIMEOUT, self.world.now() + LOOK_INTERVAL);
+        let (deadline, mut look_due) = (self.world.now() + REPAIR_TIMEOUT, self.world.now() + OPERATOR_CHECK_INTERVAL);
         let is_pending = |id: &NodeId| {
             self.cluster.disk(*id).table_corruptions() > 0
                 && !self.cluster.is_intact(*id)
@@ -73,7 +73,7 @@ impl SimNemesis {
                 return self.world.violation(Property::Recovery, format!("node {id} is not repaired: {activity:?}"));
             }
             if self.world.now() > look_due {
-                look_due += LOOK_INTERVAL;
+                look_due += OPERATOR_CHECK_INTERVAL;
                 self.cluster.accept_offered_states().await;
             }
             sleep(Duration::from_millis(50)).await;

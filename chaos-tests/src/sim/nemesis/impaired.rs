@@ -12,19 +12,19 @@ use crate::check::availability::{AvailabilityMonitor, ClientRoute};
 use crate::check::progress::RequiredProgress;
 use crate::check::{CheckResults, Property};
 use crate::impairments::{Impairments, PAUSE_INTERVAL};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::client::SimClient;
 use crate::sim::cluster::SimCluster;
 use crate::sim::sites::RTT_MAX;
 use crate::workload::WorkloadMarket;
 
 /// Separates the random sequence of impairments from the seed's other sequences.
-const DICE_MASK: u64 = 0x494d_5041_4952_4544;
+const RNG_MASK: u64 = 0x494d_5041_4952_4544;
 /// The minimum duration of an impairment, long enough for repeated elections to exceed their limit.
 const DURATION_MIN: Duration = Duration::from_secs(20);
 /// The possible numbers of receivers of the one large transaction in each window. At the minimum bandwidth, the largest
 /// takes longer to send than the simulator's timeouts.
-const RECEIVERS: [u16; 3] = [64, 512, 2_048];
+const RECEIVER_COUNTS: [u16; 3] = [64, 512, 2_048];
 /// The size of an output to a new party, in bytes, in a bundle that is not packed.
 const OUTPUT_BYTES: usize = 87;
 const PACKED_OUTPUT_BYTES: usize = 41;
@@ -32,7 +32,7 @@ const PACKED_OUTPUT_BYTES: usize = 41;
 impl SimNemesis {
     /// Impairs the cluster, checks its progress, and repairs everything. The random faults ended at `faults_ended_at`.
     pub(in crate::sim) async fn impair(&self, seed: u64, ended: Duration, client: &SimClient, market: &WorkloadMarket) {
-        let (dice, client) = (Dice::new(seed ^ DICE_MASK), client.on_market(self.await_calm(ended, market).await));
+        let (dice, client) = (SeededRng::new(seed ^ RNG_MASK), client.on_market(self.await_calm(ended, market).await));
         let statuses = || self.cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status());
         let term = || statuses().map(|status| status.term).max().unwrap_or_default();
         let Some(before) = statuses().find(|it| it.term == term() && self.cluster.leaders().contains(&it.id)) else {
@@ -40,7 +40,7 @@ impl SimNemesis {
         };
         let voters: Vec<NodeId> = before.members.voters.keys().copied().collect();
         let impairments = Impairments::draw(&dice, &voters, before.id);
-        let receivers = dice.pick(&RECEIVERS).copied().unwrap_or(1);
+        let receivers = dice.pick(&RECEIVER_COUNTS).copied().unwrap_or(1);
         let is_packed =
             self.cluster.replicas().iter().any(|(_, it)| it.state().configuration().protocol >= Protocol::PACKED);
         let bytes = usize::from(receivers) * if is_packed { PACKED_OUTPUT_BYTES } else { OUTPUT_BYTES };
@@ -84,7 +84,7 @@ impl SimNemesis {
     }
 
     /// Applies `impairments` to the network and the nodes. The recurring node pauses stop when the result is dropped.
-    fn apply(&self, impairments: &Impairments, dice: &Dice) -> JoinSet<()> {
+    fn apply(&self, impairments: &Impairments, dice: &SeededRng) -> JoinSet<()> {
         let addresses = self.cluster.nodes().into_iter().map(|id| (self.cluster.address(id), id));
         self.network.impair(impairments.clone(), addresses.collect());
         let mut tasks = JoinSet::new();

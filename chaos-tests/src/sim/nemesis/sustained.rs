@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{ScheduledFault, SimNemesis};
 use crate::check::CheckResults;
 use crate::check::availability::{AvailabilityMonitor, has_connected_majority};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
 use crate::sim::fault::SimFault;
@@ -40,13 +40,13 @@ const INJECTORS: [(SimFault, Injector); 10] = [
 ];
 
 /// Separates the random sequence of sustained faults from the seed's other sequences.
-const DICE_MASK: u64 = 0x5355_5354_4149_4e44;
+const RNG_MASK: u64 = 0x5355_5354_4149_4e44;
 /// The first number of a sustained fault in the schedule, beyond those of the random faults.
-const FIRST_NUMBER: usize = 1_000_000;
+const FIRST_FAULT_NUMBER: usize = 1_000_000;
 /// Share of seeds with a sustained fault if the seed chooses the kinds of faults, in thousandths.
 const SEEDS_PER_MILLE: u32 = 500;
 /// The number of availability windows in a run whose options specify the fault kinds.
-const WINDOWS_OF_GIVEN_KINDS: usize = 3;
+const WINDOWS_WITH_EXPLICIT_KINDS: usize = 3;
 /// Share of windows with a second fault, in thousandths.
 const SECOND_FAULT_PER_MILLE: u32 = 300;
 /// Random faults are undone by timers of at most this length, which would undo a sustained fault too.
@@ -75,7 +75,7 @@ impl SustainedFault {
 
 /// The faults of one availability window, each with its number in the schedule and its own random sequence.
 pub(in crate::sim) struct WindowPlan {
-    faults: Vec<(usize, (SimFault, Injector), Dice)>,
+    faults: Vec<(usize, (SimFault, Injector), SeededRng)>,
     duration_min: Duration,
 }
 
@@ -85,11 +85,12 @@ impl WindowPlan {
         if options.impairments {
             return Vec::new();
         }
-        let (dice, is_free) = (Dice::new(options.seed ^ DICE_MASK), options.kinds.is_empty());
+        let (dice, is_free) = (SeededRng::new(options.seed ^ RNG_MASK), options.kinds.is_empty());
         let kinds: Vec<_> = INJECTORS.into_iter().filter(|(kind, _)| is_free || options.kinds.contains(kind)).collect();
-        let count = if is_free { usize::from(dice.chance(SEEDS_PER_MILLE)) } else { WINDOWS_OF_GIVEN_KINDS };
+        let count = if is_free { usize::from(dice.chance(SEEDS_PER_MILLE)) } else { WINDOWS_WITH_EXPLICIT_KINDS };
         let plan = |window: usize| {
-            let numbers = (FIRST_NUMBER + 2 * window..).take(1 + usize::from(dice.chance(SECOND_FAULT_PER_MILLE)));
+            let numbers =
+                (FIRST_FAULT_NUMBER + 2 * window..).take(1 + usize::from(dice.chance(SECOND_FAULT_PER_MILLE)));
             let drawn = numbers.filter_map(|number| Some((number, *dice.pick(&kinds)?, dice.branch())));
             let faults = drawn.filter(|(number, ..)| !options.left_out.contains(number)).collect();
             Self { faults, duration_min: dice.pause(&DURATION_MIN) }

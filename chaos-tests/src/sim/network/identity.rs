@@ -17,7 +17,7 @@ pub(in crate::sim) struct NodeIdentity {
     pub(in crate::sim) cluster: u64,
     pub(in crate::sim) node: NodeId,
     /// The members that have evidence that this process is not a legitimate member.
-    pub(in crate::sim) witnesses: Option<Witnesses>,
+    pub(in crate::sim) witnesses: Option<InformedMembers>,
     /// The process's disk, if it started empty long after the cluster was formed.
     pub(in crate::sim) emptied: Option<SimDisk>,
 }
@@ -36,15 +36,15 @@ impl NodeIdentity {
 /// A predicate for the addresses of members that have evidence that a process is not a legitimate member. The set
 /// changes as members apply entries and crash.
 #[derive(Clone)]
-pub(in crate::sim) struct Witnesses(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
+pub(in crate::sim) struct InformedMembers(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
 
-impl Witnesses {
+impl InformedMembers {
     pub(in crate::sim) fn include(&self, address: &Address) -> bool {
         self.0(address)
     }
 }
 
-impl fmt::Debug for Witnesses {
+impl fmt::Debug for InformedMembers {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("Witnesses")
     }
@@ -55,7 +55,7 @@ pub(super) fn forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Opti
     let ((sender, wanted), receiver) = (call.nodes.as_ref()?, receiver?);
     // The handshake and the query for governors are public. These requests have no envelope, and their responses
     // identify the ledger.
-    if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUESTION) {
+    if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUERY) {
         return None;
     }
     let why = if sender.cluster != receiver.cluster {

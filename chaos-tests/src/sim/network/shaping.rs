@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 4_096;
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
-pub(super) struct Shaping {
+pub(super) struct TrafficShaping {
     impairments: Impairments,
     nodes: BTreeMap<Address, NodeId>,
     busy_until: BTreeMap<Flow, Instant>,
@@ -26,7 +26,7 @@ pub(super) struct Shaping {
 impl SimNetwork {
     /// Impairs the connections between the nodes at these addresses, until the network heals.
     pub fn impair(&self, impairments: Impairments, nodes: BTreeMap<Address, NodeId>) {
-        self.state().shaping = Shaping { impairments, nodes, busy_until: BTreeMap::new() };
+        self.state().shaping = TrafficShaping { impairments, nodes, busy_until: BTreeMap::new() };
     }
 
     /// Returns the activity that a node's transport reports for its connections.

@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep};
 use super::{COMMAND_TIMEOUT, Operator};
 use crate::check::Property;
 use crate::sim::disk::SimDisk;
-use crate::sim::foreign_nodes::{Stray, StrayOptions};
+use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
 use crate::sim::network::NodeIdentity;
 
 /// A wait that is longer than a few syncs of a healthy disk.
-const SYNCED_AFTER: Duration = Duration::from_millis(20);
+const SYNC_WAIT: Duration = Duration::from_millis(20);
 
 impl Operator {
     /// Restores a member's state as a new cluster, at another member's address. The restored node has an id that the
@@ -46,7 +46,8 @@ impl Operator {
         replica.peers.address = self.cluster.address(id);
         self.world.count_fault(&format!("a restore at the address of node {id}"));
         let identity = NodeIdentity { cluster: self.dice.number(), ..NodeIdentity::member(number) };
-        let started = self.cluster.strays().start(StrayOptions { identity, replica, disk, is_confined: false }).await;
+        let started =
+            self.cluster.strays().start(ForeignNodeOptions { identity, replica, disk, is_confined: false }).await;
         if let Some(Ok(stray)) = started {
             join(self.let_foreigner_run(&stray), self.approve_restore(&stray)).await;
         }
@@ -66,7 +67,7 @@ impl Operator {
         if self.dice.chance(300) || !nodes.iter().all(is_guarded) || !self.cluster.strays().is_empty() {
             identity.cluster = ClusterId::of_name(&format!("second-{cluster:x}"));
         }
-        let [first, mut second] = [founder, moving].map(|id| StrayOptions {
+        let [first, mut second] = [founder, moving].map(|id| ForeignNodeOptions {
             identity: NodeIdentity { cluster, ..NodeIdentity::member(id) },
             replica: ReplicaOptions {
                 identity,
@@ -82,7 +83,7 @@ impl Operator {
         self.world.count_fault("a second ledger");
         let is_formed = form(&first, members).await.is_some() && before.replica.state().registry().is_some();
         // until its incarnation and the keys are on its disk, a node cannot tell its cluster from another of that name
-        sleep(SYNCED_AFTER).await;
+        sleep(SYNC_WAIT).await;
         strays.end(&before);
         if is_formed && self.cluster.nodes().contains(&moving) {
             self.cluster.crash(moving);
@@ -106,7 +107,7 @@ impl Operator {
         options
     }
 
-    async fn let_foreigner_run(&self, stray: &Stray) {
+    async fn let_foreigner_run(&self, stray: &ForeignNode) {
         if let Some(reason) = self.let_run(stray).await {
             self.world.violation(
                 Property::Identity,
@@ -117,7 +118,7 @@ impl Operator {
 }
 
 /// Forms a cluster with the newest protocol, and with a setting that must not spread to the cluster under test.
-async fn form(founder: &Stray, members: BTreeMap<NodeId, Address>) -> Option<()> {
+async fn form(founder: &ForeignNode, members: BTreeMap<NodeId, Address>) -> Option<()> {
     let replica = founder.replica.clone();
     let forming = founder.group.spawn(async move {
         replica.initialize(members).await.ok()?;

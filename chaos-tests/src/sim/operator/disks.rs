@@ -16,11 +16,11 @@ use tokio::time::sleep;
 use super::Operator;
 use crate::check::Property;
 use crate::sim::disk::SimDisk;
-use crate::sim::foreign_nodes::StrayOptions;
-use crate::sim::network::{NodeIdentity, Witnesses};
+use crate::sim::foreign_nodes::ForeignNodeOptions;
+use crate::sim::network::{InformedMembers, NodeIdentity};
 
 /// A node id that no member ever has.
-const NEW_NUMBER: NodeId = 50;
+const UNUSED_NODE_ID: NodeId = 50;
 
 /// A copy of a member's disk.
 struct DiskCopy {
@@ -62,13 +62,14 @@ impl Operator {
             replica.key = SigningKey::from_seed(self.dice.key_seed());
         }
         let is_new = self.dice.chance(400);
-        replica.sequencer.id = if is_new { NEW_NUMBER } else { id };
+        replica.sequencer.id = if is_new { UNUSED_NODE_ID } else { id };
         let disk = SimDisk::new(&self.world, &format!("empty-{id}"), None);
         let witnesses = (!is_new).then(|| self.witnesses(move |member| record(member, id).is_some()));
         let identity = NodeIdentity { cluster: 0, node: replica.sequencer.id, witnesses, emptied: Some(disk.clone()) };
         self.cluster.crash(id);
         self.world.count_fault(&format!("an empty node at the address of node {id}"));
-        let started = self.cluster.strays().start(StrayOptions { identity, replica, disk, is_confined: true }).await;
+        let started =
+            self.cluster.strays().start(ForeignNodeOptions { identity, replica, disk, is_confined: true }).await;
         if let Some(Ok(stray)) = started {
             self.let_run(&stray).await;
         }
@@ -125,10 +126,10 @@ impl Operator {
 
     /// Runs a node on a disk copy. Checks that it is never registered as the member, and that it refuses to restart
     /// once it has been excluded.
-    async fn run_copy(&self, copy: DiskCopy, address: Address, witnesses: Witnesses) -> Option<()> {
+    async fn run_copy(&self, copy: DiskCopy, address: Address, witnesses: InformedMembers) -> Option<()> {
         let DiskCopy { id, disk, .. } = copy;
         let identity = NodeIdentity { witnesses: Some(witnesses), ..NodeIdentity::member(id) };
-        let options = StrayOptions { identity, replica: self.options_at(id, address), disk, is_confined: true };
+        let options = ForeignNodeOptions { identity, replica: self.options_at(id, address), disk, is_confined: true };
         let stray = self.cluster.strays().start(options.clone()).await?.ok()?;
         let reason = self.let_run(&stray).await;
         self.world.count_checks(Property::Identity, 1);
@@ -137,7 +138,7 @@ impl Operator {
                 .violation(Property::Identity, format!("a copy of the disk of node {id} is registered as the member"));
         }
         let reason = reason.filter(|_| stray.replica.peers().exclusion().is_some())?;
-        let again = StrayOptions { replica: self.options_at(id, self.free_address()?), ..options };
+        let again = ForeignNodeOptions { replica: self.options_at(id, self.free_address()?), ..options };
         let stray = self.cluster.strays().start(again).await?.ok()?;
         self.cluster.strays().end(&stray);
         self.world.violation(Property::Identity, format!("a copy starts again after it was told: {reason}"));

@@ -19,7 +19,7 @@ use crate::sim::governors::{ABSENT_NODE, prepare};
 /// Time between two changes, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=1_500;
 /// How long the last changes may take, when no fault is active.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const FINAL_CHANGES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
     /// Appoints governors if there are none, and submits signed changes until the virtual time `until`, sometimes two
@@ -102,7 +102,7 @@ impl Operator {
             }
         };
         self.world.count_checks(Property::Governors, 1);
-        match timeout(SETTLE_TIMEOUT, settle).await {
+        match timeout(FINAL_CHANGES_TIMEOUT, settle).await {
             Ok(signed) if signed == self.cluster.nodes() => {}
             Ok(signed) => {
                 let what = format!("the nodes {:?} serve, and the signed voters are {signed:?}", self.cluster.nodes());

@@ -20,7 +20,7 @@ use super::{COMMAND_TIMEOUT, Operator};
 use crate::check::Property;
 use crate::check::governance::GovernanceModel;
 use crate::sim::clock::NodeClock;
-use crate::sim::foreign_nodes::{Stray, StrayOptions};
+use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
 use crate::sim::governors::prepare;
 use crate::sim::network::NodeIdentity;
 use crate::sim::unknown_peer::{bundle_of, passed};
@@ -29,7 +29,7 @@ use crate::workload::WorkloadMarket;
 /// How long a restored ledger may take to serve, when no fault is active. Validators have to find it first.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The validity period of transactions for a restored ledger. It is shorter than the minimum history retention period.
-const VALIDITY: Duration = Duration::from_secs(5);
+const TRANSACTION_VALIDITY: Duration = Duration::from_secs(5);
 
 impl Operator {
     /// Restores a ledger with governors at a free address, and checks that it serves once they have approved that.
@@ -40,8 +40,12 @@ impl Operator {
         let replica = self.foreign_options(number, self.free_address()?);
         node::backup::continue_ledger(&state, &*log, number, replica.peers.address.clone(), &self.dice).await.ok()?;
         let identity = NodeIdentity { cluster: self.dice.number(), ..NodeIdentity::member(number) };
-        let stray =
-            self.cluster.strays().start(StrayOptions { identity, replica, disk, is_confined: false }).await?.ok()?;
+        let stray = self
+            .cluster
+            .strays()
+            .start(ForeignNodeOptions { identity, replica, disk, is_confined: false })
+            .await?
+            .ok()?;
         let serve = async {
             let api = self.approve_restore(&stray).await?;
             if stray.replica.state().restore_hold().is_some() {
@@ -67,7 +71,7 @@ impl Operator {
 
     /// Tries to use a restored ledger, has the governors approve it, and checks every batch that it has applied.
     /// Returns its API, or `None` if it has no governors or refuses their approval.
-    pub(super) async fn approve_restore(&self, stray: &Stray) -> Option<Api> {
+    pub(super) async fn approve_restore(&self, stray: &ForeignNode) -> Option<Api> {
         let state = stray.replica.state();
         let (restored, settings) = (state.head(), state.governed_settings()?);
         let incarnation = *state.registry()?.incarnation.as_bytes();
@@ -85,7 +89,7 @@ impl Operator {
         approved.map(|()| api)
     }
 
-    async fn api_of(&self, stray: &Stray) -> Option<Api> {
+    async fn api_of(&self, stray: &ForeignNode) -> Option<Api> {
         let replica = stray.replica.clone();
         let mut status = replica.sequencer().watch();
         timeout(COMMAND_TIMEOUT, status.wait_for(|status| status.leader.is_some())).await.ok()?.ok()?;
@@ -100,7 +104,7 @@ impl Operator {
         stray.group.spawn(start).await.ok()
     }
 
-    async fn use_and_approve(&self, stray: &Stray, api: &Api) -> Option<()> {
+    async fn use_and_approve(&self, stray: &ForeignNode, api: &Api) -> Option<()> {
         let governors = self.cluster.governors()?;
         self.submit_to(stray, api).await;
         self.order_certified(stray).await;
@@ -115,14 +119,16 @@ impl Operator {
     }
 
     /// Builds an issuance that is valid at the restored ledger's log time.
-    fn new_issue(&self, stray: &Stray) -> Transaction {
+    fn new_issue(&self, stray: &ForeignNode) -> Transaction {
         let clock = NodeClock::exact(&self.world);
         let ahead = stray.replica.state().head().log_time.unix_millis().saturating_sub(clock.unix_millis());
         clock.jump(i64::try_from(ahead).unwrap_or_default(), i64::MAX);
-        WorkloadMarket::new(&self.dice, Arc::new(clock), self.cluster.identity()).with_validity(VALIDITY).issue()
+        WorkloadMarket::new(&self.dice, Arc::new(clock), self.cluster.identity())
+            .with_validity(TRANSACTION_VALIDITY)
+            .issue()
     }
 
-    async fn submit_to(&self, stray: &Stray, api: &Api) {
+    async fn submit_to(&self, stray: &ForeignNode, api: &Api) {
         let submission = wire::Submission { tag: 0, transactions: vec![self.new_issue(stray).encode().into()] };
         let (api, request) = (api.clone(), wire::SubmitRequest { submissions: vec![submission], timeout_ms: 500 });
         // The response is ignored, because the log records the outcome.
@@ -131,7 +137,7 @@ impl Operator {
 
     /// Proposes a valid transaction with genuine certificates directly to the sequencer, as the operator of a single
     /// node could.
-    async fn order_certified(&self, stray: &Stray) -> Option<()> {
+    async fn order_certified(&self, stray: &ForeignNode) -> Option<()> {
         let (head, validators) = (stray.replica.state().head(), stray.replica.state().configuration().validators);
         let (bundle, digest) = bundle_of(&self.new_issue(stray), head.size)?;
         let certifiers = self.cluster.certifiers(&validators);
@@ -145,14 +151,14 @@ impl Operator {
 }
 
 /// The change that lets the restored node continue the ledger alone.
-fn approval(Stray { replica, .. }: &Stray) -> GovernedChange {
+fn approval(ForeignNode { replica, .. }: &ForeignNode) -> GovernedChange {
     let mut change = prepare(&replica.state().governance([]));
     change.after.voters = BTreeMap::from([(replica.id(), replica.party())]);
     change.after.validators.keys.insert(replica.party());
     change
 }
 
-async fn submit_change(stray: &Stray, api: &Api, signed: SignedChange) -> Option<()> {
+async fn submit_change(stray: &ForeignNode, api: &Api, signed: SignedChange) -> Option<()> {
     let api = api.clone();
     stray.group.spawn(async move { api.submit_change(&signed, Submitter::Operator).await }).await.ok()?.ok().map(drop)
 }

@@ -13,7 +13,7 @@ use prover::attester::{AttesterOptions, CheckpointSource};
 use seams::Address;
 use tokio::time::sleep;
 
-use super::{INTERVAL, ProverHost, Provers, ProversInner};
+use super::{ATTESTATION_INTERVAL, ProverHost, Provers, ProversInner};
 use crate::rng::lock;
 use crate::sim::cluster::{ProverKey, SimCluster};
 
@@ -32,7 +32,7 @@ pub struct ProverSetup {
 impl ProverSetup {
     pub(super) fn new(cluster: &SimCluster, prover: &ProverKey, directory: PathBuf) -> Self {
         let mut options = AttesterOptions::new(cluster.identity().cluster, prover.key.clone(), directory);
-        options.interval = INTERVAL;
+        options.interval = ATTESTATION_INTERVAL;
         // The workers are real threads, whose timing must not affect the trace.
         options.workers = options.workers.saturating_add(usize::from(options.key.party().as_bytes()[0] % 2));
         Self { options, has_peers: false, archive: None, disks_replaced: 0 }

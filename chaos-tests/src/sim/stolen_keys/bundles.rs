@@ -10,14 +10,14 @@ use node::gateway::ForwardRequest;
 use seams::Method;
 use validator::message::{ValidateReply, ValidateRequest};
 
-use super::Thief;
+use super::Attacker;
 use crate::sim::unknown_peer::{bundle_of, passed};
 use crate::workload::TradeKind;
 
 /// How long the attacker waits for a validator's response.
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 
-impl Thief {
+impl Attacker {
     /// Asks the leader to sequence a forged transaction. Any attacker can do that, so the replicas must refuse the
     /// transaction.
     pub(super) async fn forge_bundle(&self) -> Option<()> {

@@ -11,10 +11,10 @@ use node::api::Api;
 use node::api::governance::Submitter;
 use node::gateway::ForwardRequest;
 
-use super::{StolenKey, Thief};
+use super::{Attacker, StolenKey};
 use crate::sim::governors::{ABSENT_NODE, prepare};
 
-impl Thief {
+impl Attacker {
     /// Asks the leader to sequence an unsigned change, as on a ledger without governors.
     pub(super) async fn order_unsigned_change(&self) -> Option<()> {
         let own = self.own.party();
@@ -116,7 +116,7 @@ impl Thief {
             let leader = self.some_leader()?.id();
             return self.forward(leader, ForwardRequest::Configure(signed.carrier())).await;
         }
-        let submitter = if self.administers() { Submitter::Operator } else { Submitter::Anybody };
+        let submitter = if self.administers() { Submitter::Operator } else { Submitter::AnyClient };
         self.cluster.submit_change(signed, submitter).await;
         Some(())
     }

@@ -10,13 +10,13 @@ use node::replica::Replica;
 use sequencer::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{STOLEN_NODE, Thief};
+use super::{Attacker, STOLEN_NODE};
 use crate::sim::governors::ABSENT_NODE;
 
 /// Longer than a change takes to reach every replica, when no fault is active.
-const SPREAD_TIME: Duration = Duration::from_millis(500);
+const PROPAGATION_TIME: Duration = Duration::from_millis(500);
 
-impl Thief {
+impl Attacker {
     /// Requests a random membership change with an operator's rights.
     pub(super) async fn change_members(&self) -> Option<()> {
         let node = *self.dice.pick(&self.cluster.machines())?;
@@ -69,7 +69,7 @@ impl Thief {
         let leader = self.some_leader()?.id();
         let other = voters.into_iter().find(|id| *id != leader)?;
         let withdraw = cluster.naming(new, false);
-        cluster.delay_status(4 * SPREAD_TIME);
+        cluster.delay_status(4 * PROPAGATION_TIME);
         cluster.mark_leaving(new);
         let meanwhile = async {
             sleep(Duration::from_millis(50)).await;
@@ -90,7 +90,7 @@ impl Thief {
         while self.cluster.leaders() != [STOLEN_NODE] {
             self.cluster.replica(STOLEN_NODE)?;
             self.ask_leader(MemberChange::TransferLeader(STOLEN_NODE)).await;
-            sleep(SPREAD_TIME).await;
+            sleep(PROPAGATION_TIME).await;
         }
         self.cluster.replica(STOLEN_NODE).map(|(_, replica)| replica)
     }
@@ -112,14 +112,14 @@ impl Thief {
                 None => leader.sequencer().add_learner(ABSENT_NODE + 1, address).await,
             }
         });
-        drop(timeout(SPREAD_TIME, order).await);
+        drop(timeout(PROPAGATION_TIME, order).await);
         // The compromised node runs the unmodified binary, and may stop before the others learn of the commit. They
         // then have to elect a leader first.
-        sleep(4 * SPREAD_TIME).await;
+        sleep(4 * PROPAGATION_TIME).await;
         self.check_honest(&replicas);
         self.cluster.start_all().await;
         let restarted = self.cluster.replicas();
-        sleep(4 * SPREAD_TIME).await;
+        sleep(4 * PROPAGATION_TIME).await;
         self.check_honest(&restarted);
         self.world.tally("a leader orders unsigned members");
         Some(())

@@ -9,7 +9,7 @@ use node::replica::Replica;
 use seams::Clock as _;
 use tokio::time::{Instant, sleep};
 
-use super::{STOLEN_NODE, Thief};
+use super::{Attacker, STOLEN_NODE};
 use crate::check::Property;
 use crate::sim::clock::NodeClock;
 use crate::sim::unknown_peer::{bundle_of, passed};
@@ -18,10 +18,10 @@ use crate::sim::unknown_peer::{bundle_of, passed};
 const FILLER_BYTES: usize = 8 * 1024;
 const FILLER_PAUSE: Duration = Duration::from_millis(20);
 /// How long the victim is watched: longer than a snapshot takes to be sent and installed.
-const WATCHED: Duration = Duration::from_secs(3);
+const WATCH_DURATION: Duration = Duration::from_secs(3);
 const WATCH_PAUSE: Duration = Duration::from_millis(5);
 
-impl Thief {
+impl Attacker {
     /// As the leader, compacts the log so that a member that is down needs a snapshot, and then forges its own state.
     pub(super) async fn send_forged_snapshot(&self, leader: Replica) -> Option<()> {
         let victim = self.cluster.nodes().into_iter().rfind(|id| *id != STOLEN_NODE)?;
@@ -41,7 +41,7 @@ impl Thief {
         let (_, replica) = self.cluster.replica(victim)?;
         self.world.tally("a leader offers a forged snapshot");
         self.world.count_checks(Property::Authority, 1);
-        let deadline = Instant::now() + WATCHED;
+        let deadline = Instant::now() + WATCH_DURATION;
         while Instant::now() < deadline {
             if matches!(replica.state().transaction(&forged), Ok(Some(_))) {
                 let what = format!("node {victim} has installed a forged snapshot, in which {forged} happened");
@@ -71,7 +71,7 @@ impl Thief {
     async fn order_filler(&self, leader: &Replica) -> Option<()> {
         let filler = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Attest(vec![0; FILLER_BYTES]) }.encode();
         let leader = leader.clone();
-        let propose = async move { leader.sequencer().propose(filler.into(), Instant::now() + WATCHED).await };
+        let propose = async move { leader.sequencer().propose(filler.into(), Instant::now() + WATCH_DURATION).await };
         self.cluster.replica(STOLEN_NODE)?.0.spawn(propose).await.ok()?.ok().map(drop)
     }
 }

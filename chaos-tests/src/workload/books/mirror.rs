@@ -12,7 +12,7 @@ use crate::check::{CheckResults, Property};
 use crate::rng::lock;
 
 #[derive(Default)]
-pub(super) struct Mirror {
+pub(super) struct BalanceMirror {
     /// The event cursor, as text, as a database would store it. `None` until the opening balances are read.
     cursor: Option<String>,
     totals: BTreeMap<Party, i128>,
@@ -26,7 +26,7 @@ pub(super) struct Mirror {
     pub(super) findings: CheckResults,
 }
 
-impl Mirror {
+impl BalanceMirror {
     /// Identifies the current opening balances.
     pub(super) fn generation(&self) -> Option<usize> {
         self.cursor.as_ref().map(|_| self.restarts.len())
@@ -53,9 +53,9 @@ impl Mirror {
         if let (State::Settled, [(_, reference), ..]) = (settlement.state(), settlement.references()) {
             let key = (party, reference.to_string());
             let is_requested = self.requested.get(&key) == Some(&change) && settlement.time().is_some();
-            self.check(Property::AsWritten, is_requested, || format!("no write has requested {event:?}"));
+            self.check(Property::AsInstructed, is_requested, || format!("no write has requested {event:?}"));
             let is_new = self.settled.insert(key);
-            self.check(Property::Once, is_new, || format!("the books have {reference} twice"));
+            self.check(Property::AtMostOnce, is_new, || format!("the books have {reference} twice"));
         }
     }
 

@@ -138,7 +138,7 @@ impl<'a> Writers<'a> {
                 let (withdrawn, captured) =
                     join(payer.withdraw(reference), receiver.capture(reference, payer.party(), None)).await;
                 let has_one_end = withdrawn.is_err() || captured.is_err();
-                lock(&firm.mirror).check(Property::Once, has_one_end, || {
+                lock(&firm.mirror).check(Property::AtMostOnce, has_one_end, || {
                     format!("the hold {reference} was both released and captured")
                 });
                 return Ok(withdrawn.or(captured).map(drop)?);
@@ -156,7 +156,7 @@ impl<'a> Writers<'a> {
             Err(ErrorKind::Rejected) => first.is_err(),
             Err(kind) => !matches!(kind, ErrorKind::ReferenceConflict | ErrorKind::Invalid),
         };
-        lock(&self.session.firm.mirror).check(Property::TrueAnswers, is_consistent, || {
+        lock(&self.session.firm.mirror).check(Property::CorrectResponses, is_consistent, || {
             format!("a write returned {first:?}, and its repeat {second:?}")
         });
         Ok(first.or(second).map(drop)?)

@@ -13,7 +13,7 @@ use super::keys::PartyKeys;
 use super::owner::Owner;
 use crate::rng::lock;
 
-const FUNDS: Quantity = Quantity::new(1_000_000_000);
+const INITIAL_FUNDS: Quantity = Quantity::new(1_000_000_000);
 /// The validity period of an offer. It is short, so that an offer that a rotation has invalidated expires within a run.
 const OFFER_VALIDITY: Duration = Duration::from_secs(3);
 
@@ -33,7 +33,8 @@ impl Trader {
         let (ledger, ring, party) = (&connection.ledger, &connection.ring, owner.party);
         let (founding, [cash, bond]) = (PartyKeys::founding(party), ["CASH", "BOND"].map(|it| asset(party, it)));
         loop {
-            let funding = connection.builder().issue(cash, party, FUNDS).issue(bond, party, FUNDS).prepare()?;
+            let funding =
+                connection.builder().issue(cash, party, INITIAL_FUNDS).issue(bond, party, INITIAL_FUNDS).prepare()?;
             if connection.send(vec![ring.transaction(funding.body(), &[&founding])]).await[0].is_some() {
                 break;
             }

@@ -21,9 +21,9 @@ use proto::wire;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::keys::{KeyRing, PartyKeys};
-use crate::history::policies::{Attempt, PolicyHistory, PolicyRead, SentTransaction};
+use crate::history::policies::{PolicyHistory, PolicyRead, SentTransaction, SubmissionAttempt};
 use crate::recording::{RecordingNode, SubmissionJournal};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::workload::decoded;
 
 /// How long the client waits for a response. `NODE_TIMEOUT_MS` is the slightly shorter timeout that it sends to the
@@ -43,7 +43,7 @@ pub(crate) struct PolicyEnvironment {
     /// The SDK's settings, without endpoints.
     pub(crate) ledger: LedgerBuilder,
     pub(crate) nodes: Vec<Arc<dyn LedgerApi>>,
-    pub(crate) dice: Dice,
+    pub(crate) dice: SeededRng,
     /// The origin of the times in the history.
     pub(crate) began: Instant,
     /// Whether to use P-256 keys too. Their signatures are randomised, so simulations cannot use them.
@@ -55,7 +55,7 @@ pub(crate) struct PolicyEnvironment {
 /// The state that the workload's clients share.
 pub(crate) struct PolicyConnection {
     pub(super) ledger: Ledger,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     pub(super) ring: KeyRing,
     /// A party that never sets a policy.
     pub(super) counterparty: PartyKeys,
@@ -252,7 +252,7 @@ impl PolicyConnection {
                 record.outcome.is_committed().then_some(*batch)
             }));
             let members = unit.iter().cloned().zip(answers.into_iter().map(|answer| answer.decision)).collect();
-            let attempt = Attempt { members, known_size, answered: self.journal.began.elapsed() };
+            let attempt = SubmissionAttempt { members, known_size, answered: self.journal.began.elapsed() };
             lock(&self.journal.history).attempts.push(attempt);
         }
         batches

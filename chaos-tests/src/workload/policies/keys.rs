@@ -10,7 +10,7 @@ use ledger::policy::{
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Body, Party, Signature, UnsignedPass};
 
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 /// The keys with which a client signs for a party, and the policy that it names.
 #[derive(Debug, Clone)]
@@ -33,13 +33,13 @@ enum PrivateKey {
 }
 
 pub(super) struct KeyRing {
-    dice: Dice,
+    dice: SeededRng,
     has_p256: bool,
     keys: Mutex<BTreeMap<PublicKey, PrivateKey>>,
 }
 
 impl KeyRing {
-    pub(super) fn new(dice: Dice, has_p256: bool) -> Self {
+    pub(super) fn new(dice: SeededRng, has_p256: bool) -> Self {
         Self { dice, has_p256, keys: Mutex::default() }
     }
 

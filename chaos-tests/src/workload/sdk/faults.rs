@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::pool::{ClientPool, ClientProcess, HOSTS, SPARE_HOST};
 use crate::history::sdk::SdkRequest;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
-const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(1_000);
+const FAULT_INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_millis(1_000);
 /// How long a process is paused. The upper end exceeds the timeout of a call.
 const PAUSE: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(4);
 /// How long a fault waits for a write to interrupt.
@@ -40,8 +40,8 @@ impl ClientFault {
     }
 
     /// Injects the fault after a random interval, and undoes it.
-    pub(super) async fn inject(self, pool: &Arc<ClientPool>, dice: &Dice) -> anyhow::Result<()> {
-        sleep(dice.pause(&INTERVAL)).await;
+    pub(super) async fn inject(self, pool: &Arc<ClientPool>, dice: &SeededRng) -> anyhow::Result<()> {
+        sleep(dice.pause(&FAULT_INTERVAL)).await;
         let host = dice.pick(&HOSTS).copied().unwrap_or_default();
         let target = pool.process(host)?;
         if self == Self::Duplicate {
@@ -64,7 +64,7 @@ impl ClientFault {
                 for write in writes {
                     drop(pool.send(pool.process(SPARE_HOST)?, write));
                 }
-                sleep(dice.pause(&INTERVAL)).await;
+                sleep(dice.pause(&FAULT_INTERVAL)).await;
                 pool.kill(SPARE_HOST);
             }
         }

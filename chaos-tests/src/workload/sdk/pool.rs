@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::faults::ClientFault;
 use crate::history::sdk::{SdkCall, SdkRequest, SdkResult};
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 
 /// The timeout of the SDK's calls. Many faults last longer, so that outcomes are often unknown.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,7 +65,7 @@ pub(super) struct ClientPool {
     pub(super) calls: Mutex<Vec<SdkCall>>,
     /// The first failure of a driver that no injected fault explains.
     pub(super) crash: OnceLock<String>,
-    dice: Dice,
+    dice: SeededRng,
     /// The key seed of each party, in hexadecimal.
     seeds: BTreeMap<String, String>,
     processes: Mutex<BTreeMap<usize, Arc<ClientProcess>>>,
@@ -89,7 +89,11 @@ impl ClientProcess {
 }
 
 impl ClientPool {
-    pub(super) fn new(environment: Box<dyn DriverEnvironment>, dice: Dice, seeds: BTreeMap<String, String>) -> Self {
+    pub(super) fn new(
+        environment: Box<dyn DriverEnvironment>,
+        dice: SeededRng,
+        seeds: BTreeMap<String, String>,
+    ) -> Self {
         Self {
             environment,
             tasks: TaskGroup::new(),
@@ -164,7 +168,7 @@ impl ClientPool {
     /// a swap often share a process.
     fn choose(&self, request: &SdkRequest) -> Option<Arc<ClientProcess>> {
         let processes: Vec<_> = lock(&self.processes).values().cloned().collect();
-        let sticky = Dice::new(crc32fast::hash(request.reference.as_bytes()).into());
+        let sticky = SeededRng::new(crc32fast::hash(request.reference.as_bytes()).into());
         (if self.dice.chance(500) { &sticky } else { &self.dice }).pick(&processes).cloned()
     }
 

@@ -9,10 +9,10 @@ use seams::Clock;
 use tokio::time::sleep;
 
 use super::pool::{ClientPool, RETRY_PAUSE};
-use crate::check::sdk::OFFER_EXPIRED;
+use crate::check::sdk::OFFER_EXPIRED_CODE;
 use crate::history::sdk::SdkMethod::{self, *};
 use crate::history::sdk::{SdkAmount, SdkRequest, SdkResult, SdkTransfer};
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// The workload's assets. Traders have plenty of cash and bonds, but gold is scarce.
 pub(super) const SYMBOLS: [&str; 3] = [CASH, BOND, GOLD];
@@ -25,7 +25,7 @@ const OFFER_VALIDITY_MS: u64 = 3_000;
 
 pub(super) struct Scenarios {
     pub(super) pool: Arc<ClientPool>,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) issuer: String,
     pub(super) traders: [String; 2],
@@ -165,7 +165,7 @@ impl Scenarios {
                     Some(if method == Countersign && self.dice.chance(500) { 2 } else { 100 } * OFFER_VALIDITY_MS);
                 result = self.write(step).await;
             }
-            if result.failure().is_none_or(|failure| failure.code != OFFER_EXPIRED) && self.dice.chance(700) {
+            if result.failure().is_none_or(|failure| failure.code != OFFER_EXPIRED_CODE) && self.dice.chance(700) {
                 return;
             }
             sleep(RETRY_PAUSE).await;

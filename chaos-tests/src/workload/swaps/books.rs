@@ -50,25 +50,25 @@ impl SwapBooks {
         {
             let id = body.id();
             let Intent::Movements(movements) = &body.intent else {
-                findings.violation(Property::AsWritten, format!("a trader has signed the command {id}"));
+                findings.violation(Property::AsInstructed, format!("a trader has signed the command {id}"));
                 continue;
             };
-            findings.count_checks(Property::AsWritten, 1);
+            findings.count_checks(Property::AsInstructed, 1);
             if let Some(what) = self.departure(body, movements) {
-                findings.violation(Property::AsWritten, format!("in {id}, {what}"));
+                findings.violation(Property::AsInstructed, format!("in {id}, {what}"));
             }
-            findings.count_checks(Property::Once, movements.terms.len());
+            findings.count_checks(Property::AtMostOnce, movements.terms.len());
             for terms in movements.terms.iter().map(|entry| entry.terms.id()) {
                 if let Some((first, _)) = settled_by.insert(terms, (id, *place)) {
-                    findings.violation(Property::Once, format!("{terms} were paid in {first} and in {id}"));
+                    findings.violation(Property::AtMostOnce, format!("{terms} were paid in {first} and in {id}"));
                 }
             }
         }
-        findings.count_checks(Property::TrueAnswers, self.settled.len() + self.failed.len());
+        findings.count_checks(Property::CorrectResponses, self.settled.len() + self.failed.len());
         for (terms, transaction) in &self.settled {
             if settled_by.get(terms).is_none_or(|(id, _)| id != transaction) {
                 let what = format!("the SDK reported that {transaction} settled {terms}, but it did not");
-                findings.violation(Property::TrueAnswers, what);
+                findings.violation(Property::CorrectResponses, what);
             }
         }
         for (terms, signed, reason) in &self.failed {
@@ -77,7 +77,7 @@ impl SwapBooks {
                 && *place < ordered
             {
                 let what = format!("the SDK reported that a swap failed ({reason}), but {id} settled it");
-                findings.violation(Property::TrueAnswers, what);
+                findings.violation(Property::CorrectResponses, what);
             }
         }
     }

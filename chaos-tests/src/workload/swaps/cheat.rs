@@ -6,16 +6,16 @@ use ledger::identifier::canonical_bytes;
 use ledger::view::LiveOutput;
 use ledger::{Body, Contract, Intent, Note, Party, Position, Quantity, ReferenceTarget};
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 #[derive(Debug)]
-pub(super) struct Cheat {
+pub(super) struct CheatingCounterparty {
     key: Key,
     /// The grants under which this party pays, so that it needs no positions.
     grants: Vec<LiveOutput>,
 }
 
-impl Cheat {
+impl CheatingCounterparty {
     pub(super) fn new(key: Key, funding: &[LiveOutput]) -> Self {
         let grants = funding.iter().filter(|output| output.contract.holder() == key.party()).copied().collect();
         Self { key, grants }
@@ -26,7 +26,7 @@ impl Cheat {
     }
 
     /// Responds to an offer, usually with a tampered acceptance. Returns `None` if it ignores the offer.
-    pub(super) fn answer(&self, context: &Context, offer: &SwapOffer, dice: &Dice) -> Option<SwapAcceptance> {
+    pub(super) fn answer(&self, context: &Context, offer: &SwapOffer, dice: &SeededRng) -> Option<SwapAcceptance> {
         let share = SwapShare::new(self.party(), &self.grants, Vec::new());
         let mut body = offer.complete(context, offer.terms(), &share).ok()?.body().clone();
         let victim = offer.party();

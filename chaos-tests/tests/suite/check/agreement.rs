@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use chaos_tests::check::{Property, order, registers};
 use chaos_tests::history::{ClientCall, Operation, ReportedOutcome};
-use chaos_tests::rng::Dice;
+use chaos_tests::rng::SeededRng;
 use ledger::{Limits, Party, RecordedOutcome, Rejection};
 
 use super::recorded_run::RecordedRun;
@@ -19,7 +19,7 @@ use super::recorded_run::RecordedRun;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Corruption {
     /// A write that lost its race is reported as committed.
-    LostRaceWon,
+    LoserReportedCommitted,
     /// A committed write is reported to have lost its race.
     WriteDenied,
     /// A read returns the value of an earlier read, although it has been replaced since.
@@ -27,12 +27,17 @@ enum Corruption {
     /// A read returns a value that is written only later.
     ReadOfTheFuture,
     /// A write completes before the invocation of the earlier write whose position it replaces.
-    AnsweredTooEarly,
+    RespondedTooEarly,
 }
 
 impl Corruption {
-    const ALL: [Self; 5] =
-        [Self::LostRaceWon, Self::WriteDenied, Self::StaleRead, Self::ReadOfTheFuture, Self::AnsweredTooEarly];
+    const ALL: [Self; 5] = [
+        Self::LoserReportedCommitted,
+        Self::WriteDenied,
+        Self::StaleRead,
+        Self::ReadOfTheFuture,
+        Self::RespondedTooEarly,
+    ];
 }
 
 /// The reported outcome of a submission with a single transaction.
@@ -68,14 +73,14 @@ fn differ(one: &Operation, other: &Operation) -> bool {
 }
 
 /// Falsifies a random operation in the history of one register. Returns false if there is no suitable operation.
-fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &Dice) -> bool {
+fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &SeededRng) -> bool {
     let places: Vec<usize> = (0..operations.len()).collect();
     let of = |wanted: &dyn Fn(usize) -> bool| {
         let wanted: Vec<usize> = places.iter().copied().filter(|place| wanted(*place)).collect();
         dice.pick(&wanted).copied()
     };
     match kind {
-        Corruption::LostRaceWon => {
+        Corruption::LoserReportedCommitted => {
             let Some(place) = of(&|place| lost_a_race(&operations[place])) else { return false };
             let Some(outcome) = reported(&mut operations[place]) else { return false };
             *outcome = RecordedOutcome::Committed { chosen: Vec::new() };
@@ -96,7 +101,7 @@ fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &Dice) -> bool 
             let (from, to) = if kind == Corruption::StaleRead { (early, late) } else { (late, early) };
             operations[to].call = operations[from].call.clone();
         }
-        Corruption::AnsweredTooEarly => {
+        Corruption::RespondedTooEarly => {
             let writes: Vec<usize> = places.iter().copied().filter(|place| happened(&operations[*place])).collect();
             let pairs: Vec<(usize, usize)> = writes.windows(2).skip(1).map(|pair| (pair[0], pair[1])).collect();
             let Some((before, after)) = dice.pick(&pairs).copied() else { return false };
@@ -110,7 +115,7 @@ fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &Dice) -> bool 
 
 /// Returns the history with overlapping calls. Each call is invoked earlier and completes later, and some responses are
 /// lost.
-fn stretched(operations: &[Operation], dice: &Dice) -> Vec<Operation> {
+fn stretched(operations: &[Operation], dice: &SeededRng) -> Vec<Operation> {
     let mut stretched = operations.to_vec();
     for operation in &mut stretched {
         let (early, late) = (Duration::from_millis(dice.between(0..=30)), Duration::from_millis(dice.between(0..=30)));
@@ -146,7 +151,7 @@ fn of_register(scene: &RecordedRun, register: Party) -> Vec<Operation> {
     scene.journal.operations().iter().filter(is_of).cloned().collect()
 }
 
-const SCENES: u64 = 12;
+const RUN_COUNT: u64 = 12;
 const CORRUPTIONS_PER_KIND: u64 = 4;
 
 #[tokio::test]
@@ -154,9 +159,9 @@ const CORRUPTIONS_PER_KIND: u64 = 4;
 async fn the_order_check_and_the_linearizability_search_agree_on_every_register() {
     let (mut right, mut explained_otherwise) = (0_u32, 0_u32);
     let mut wrong: BTreeMap<Corruption, u32> = BTreeMap::new();
-    for seed in 0..SCENES {
+    for seed in 0..RUN_COUNT {
         let scene = RecordedRun::contended(seed, 80).await;
-        let dice = Dice::new(seed);
+        let dice = SeededRng::new(seed);
         for register in scene.registers.iter().copied() {
             let played = of_register(&scene, register);
             for history in [played.clone(), stretched(&played, &dice), stretched(&played, &dice)] {

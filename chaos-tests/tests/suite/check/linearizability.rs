@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use chaos_tests::check::linearizability::{Interval, Object, Search, search};
+use chaos_tests::check::linearizability::{CallInterval, SearchResult, SequentialSpec, search};
 use chaos_tests::check::registers::{Register, RegisterCall};
-use chaos_tests::rng::Dice;
+use chaos_tests::rng::SeededRng;
 use ledger::OutputId;
 
 fn value(number: u64) -> OutputId {
@@ -15,8 +15,8 @@ fn value(number: u64) -> OutputId {
 
 /// Generates a linearizable register history. Each call takes effect at one instant between its invocation and its
 /// response, and the response is correct for that instant. The calls are sorted by these instants.
-fn history(seed: u64, calls: u64, clients: u64) -> Vec<Interval<RegisterCall>> {
-    let dice = Dice::new(seed);
+fn history(seed: u64, calls: u64, clients: u64) -> Vec<CallInterval<RegisterCall>> {
+    let dice = SeededRng::new(seed);
     let mut free = vec![0; usize::try_from(clients).unwrap()];
     let mut moments: Vec<(u64, u64, u64)> = Vec::new();
     for call in 0..calls {
@@ -54,13 +54,13 @@ fn history(seed: u64, calls: u64, clients: u64) -> Vec<Interval<RegisterCall>> {
                 RegisterCall::Replace { from, to, .. } if lost => RegisterCall::Replace { from, to, happened: None },
                 call @ (RegisterCall::Create { .. } | RegisterCall::Replace { .. } | RegisterCall::Read(_)) => call,
             };
-            Interval { invoked: at(invoked), answered: (!lost).then_some(at(answered)), call }
+            CallInterval { invoked: at(invoked), answered: (!lost).then_some(at(answered)), call }
         })
         .collect()
 }
 
 /// Whether this order explains the history, by the rules of the linear check.
-fn explains(history: &[Interval<RegisterCall>], order: &[usize]) -> bool {
+fn explains(history: &[CallInterval<RegisterCall>], order: &[usize]) -> bool {
     let mut state = Register.initial();
     let mut latest = Duration::ZERO;
     for interval in order.iter().map(|call| &history[*call]) {
@@ -77,7 +77,7 @@ fn explains(history: &[Interval<RegisterCall>], order: &[usize]) -> bool {
     missing.map(|call| &history[call]).all(|interval| interval.answered.is_none())
 }
 
-fn any_order_explains(history: &[Interval<RegisterCall>], order: &mut Vec<usize>) -> bool {
+fn any_order_explains(history: &[CallInterval<RegisterCall>], order: &mut Vec<usize>) -> bool {
     if explains(history, order) {
         return true;
     }
@@ -95,7 +95,7 @@ fn any_order_explains(history: &[Interval<RegisterCall>], order: &mut Vec<usize>
 }
 
 /// Falsifies one response.
-fn corrupt(history: &mut [Interval<RegisterCall>], dice: &Dice) {
+fn corrupt(history: &mut [CallInterval<RegisterCall>], dice: &SeededRng) {
     let position = usize::try_from(dice.between(0..=u64::try_from(history.len() - 1).unwrap())).unwrap();
     match &mut history[position].call {
         RegisterCall::Replace { happened: Some(happened), .. } => *happened = !*happened,
@@ -111,8 +111,10 @@ fn the_search_finds_a_valid_order_for_a_linearizable_history() {
         let order: Vec<usize> = (0..history.len()).collect();
         assert!(explains(&history, &order), "seed {seed}: the history was made in this order");
         match search(&Register, &history, 1_000_000) {
-            Search::Explained(order) => assert!(explains(&history, &order), "seed {seed}"),
-            other @ (Search::Impossible { .. } | Search::Undecided) => panic!("seed {seed}: {other:?}"),
+            SearchResult::Linearizable(order) => assert!(explains(&history, &order), "seed {seed}"),
+            other @ (SearchResult::NotLinearizable { .. } | SearchResult::Undecided) => {
+                panic!("seed {seed}: {other:?}")
+            }
         }
     }
 }
@@ -122,10 +124,10 @@ fn the_search_agrees_with_trying_every_order() {
     let mut impossible = 0;
     for seed in 0..400 {
         let mut history = history(seed, 6, 3);
-        corrupt(&mut history, &Dice::new(seed + 10_000));
+        corrupt(&mut history, &SeededRng::new(seed + 10_000));
         let found = search(&Register, &history, 1_000_000);
         let possible = any_order_explains(&history, &mut Vec::new());
-        assert_eq!(matches!(found, Search::Explained(_)), possible, "seed {seed}: {found:?} {history:?}");
+        assert_eq!(matches!(found, SearchResult::Linearizable(_)), possible, "seed {seed}: {found:?} {history:?}");
         impossible += u64::from(!possible);
     }
     assert!((50..350).contains(&impossible), "{impossible} of 400 are impossible");
@@ -134,5 +136,5 @@ fn the_search_agrees_with_trying_every_order() {
 #[test]
 fn a_search_beyond_its_step_limit_is_undecided() {
     let history = history(1, 60, 5);
-    assert_eq!(search(&Register, &history, 10), Search::Undecided);
+    assert_eq!(search(&Register, &history, 10), SearchResult::Undecided);
 }

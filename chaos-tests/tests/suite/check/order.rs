@@ -1,7 +1,7 @@
 //! The total-order check finds every kind of error, and none in a correct history.
 
 use chaos_tests::check::{CheckResults, Property, order, registers};
-use chaos_tests::history::{ClientCall, Level, Operation, ReportedOutcome};
+use chaos_tests::history::{ClientCall, ConsistencyLevel, Operation, ReportedOutcome};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, RecordedOutcome, Rejection};
 
@@ -94,11 +94,11 @@ async fn a_stale_read_is_a_violation_only_if_its_level_forbids_it() {
         properties(&order::check(&scene.batches, &operations, &Limits::V1))
     };
     // All later operations completed before this read was invoked.
-    assert!(late(Level::Linearizable).iter().all(|property| *property == Property::RealTime));
-    assert!(!late(Level::Linearizable).is_empty());
-    assert_eq!(late(Level::Local), []);
-    assert_eq!(late(Level::AtLeast(head.size)), []);
-    assert_eq!(late(Level::AtLeast(head.size.plus(1))), [Property::Reads]);
+    assert!(late(ConsistencyLevel::Linearizable).iter().all(|property| *property == Property::RealTime));
+    assert!(!late(ConsistencyLevel::Linearizable).is_empty());
+    assert_eq!(late(ConsistencyLevel::Local), []);
+    assert_eq!(late(ConsistencyLevel::AtLeast(head.size)), []);
+    assert_eq!(late(ConsistencyLevel::AtLeast(head.size.plus(1))), [Property::Reads]);
 }
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn a_refused_or_unsubmitted_transaction_in_the_order_is_found() {
         let mut operations = operations.clone();
         change(&mut operations, |operation| {
             let ClientCall::Submission { answers, .. } = &mut operation.call else { return false };
-            answers.fill(Some(ReportedOutcome::NotTaken));
+            answers.fill(Some(ReportedOutcome::NotAccepted));
             true
         });
         properties(&order::check(&scene.batches, &operations, &Limits::V1))

@@ -1,6 +1,6 @@
 //! A partial replay skips other clients' transactions and allows for pruning, but still finds wrong outcomes.
 
-use chaos_tests::check::replay::OrderReplay;
+use chaos_tests::check::replay::LogReplay;
 use chaos_tests::check::{CheckResults, OrderedBatch, Property, order};
 use ledger::entry::Configuration;
 use ledger::governance::GovernedSettings;
@@ -13,9 +13,9 @@ use super::recorded_run::RecordedRun;
 const HOUR_MS: u64 = 3_600_000;
 
 /// A replay that starts after the first batch, which holds only another client's transaction.
-fn after_first(batches: &[OrderedBatch], keep_history_ms: Option<u64>) -> OrderReplay {
+fn after_first(batches: &[OrderedBatch], keep_history_ms: Option<u64>) -> LogReplay {
     let configuration = Configuration { keep_history_ms, protocol: Protocol::NEWEST, ..Configuration::genesis() };
-    OrderReplay::after(batches[0].head, &GovernedSettings::ungoverned(&configuration, [0; 16], [], None))
+    LogReplay::after(batches[0].head, &GovernedSettings::ungoverned(&configuration, [0; 16], [], None))
 }
 
 #[tokio::test]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chaos_tests::check::OrderedBatch;
-use chaos_tests::history::{ClientCall, Journal, Level, ReadResult, ReportedOutcome};
-use chaos_tests::rng::Dice;
+use chaos_tests::history::{ClientCall, ConsistencyLevel, Journal, ReadResult, ReportedOutcome};
+use chaos_tests::rng::SeededRng;
 use chaos_tests::workload::{TradeKind, WorkloadMarket};
 use client::testkit::LocalLedger;
 use client::{Consistency, Outcome, SignedTransaction, Watch};
@@ -23,7 +23,7 @@ pub(crate) struct RecordedRun {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Scene {
+enum RunKind {
     Plain,
     Contended,
     Shared,
@@ -40,7 +40,7 @@ fn reported(outcome: &Outcome) -> ReportedOutcome {
             ReportedOutcome::Sequenced(record.clone())
         }
         Outcome::Rejected { rejection, record: None } => ReportedOutcome::Refused(rejection.clone()),
-        Outcome::Refused { .. } => ReportedOutcome::NotTaken,
+        Outcome::Refused { .. } => ReportedOutcome::NotAccepted,
         Outcome::Unknown { .. } => unreachable!("the in-memory ledger always responds"),
     }
 }
@@ -48,32 +48,32 @@ fn reported(outcome: &Outcome) -> ReportedOutcome {
 impl RecordedRun {
     /// Plays this many rounds of submissions, one after another, each followed by a read.
     pub(crate) async fn play(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, Scene::Plain).await
+        Self::play_with(seed, submissions, RunKind::Plain).await
     }
 
     /// Like [`Self::play`], but sometimes two writes compete for the same register.
     pub(crate) async fn contended(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, Scene::Contended).await
+        Self::play_with(seed, submissions, RunKind::Contended).await
     }
 
     /// Like [`Self::play`], with one round per second and a second client whose transactions are omitted from the
     /// batches.
     pub(crate) async fn shared(seed: u64, submissions: u64) -> Self {
-        Self::play_with(seed, submissions, Scene::Shared).await
+        Self::play_with(seed, submissions, RunKind::Shared).await
     }
 
-    async fn play_with(seed: u64, submissions: u64, scene: Scene) -> Self {
+    async fn play_with(seed: u64, submissions: u64, scene: RunKind) -> Self {
         let ledger = LocalLedger::new("scene");
         let client = ledger.client();
         let identity = client.cluster().await.unwrap().identity;
-        let market = WorkloadMarket::new(&Dice::new(seed), ledger.clock(), identity);
+        let market = WorkloadMarket::new(&SeededRng::new(seed), ledger.clock(), identity);
         let mut journal = Journal::default();
         let mut submitted = std::collections::BTreeMap::new();
         let mut now = 0;
         let mut next: Vec<Vec<Transaction>> = market.preparations().into_iter().map(|one| vec![one]).collect();
-        let other = WorkloadMarket::new(&Dice::new(!seed), ledger.clock(), identity);
+        let other = WorkloadMarket::new(&SeededRng::new(!seed), ledger.clock(), identity);
         for round in 0..submissions {
-            if scene == Scene::Shared {
+            if scene == RunKind::Shared {
                 ledger.clock().advance(Duration::from_secs(1));
                 assert!(
                     client
@@ -96,7 +96,7 @@ impl RecordedRun {
                 submitted
                     .extend(members.into_iter().map(|member| (member.id(), ReceivedTransaction::encode(member).0)));
                 let party = market.some_holder();
-                let call = ClientCall::Read { party, level: Level::Linearizable, found: None };
+                let call = ClientCall::Read { party, level: ConsistencyLevel::Linearizable, found: None };
                 let ticket = journal.invoke(2, at(now + 6), call);
                 let held = client.holdings(&party, None, 1_000, Consistency::Linearizable).await.unwrap();
                 let outputs = held.outputs.iter().map(|output| output.id).collect();
@@ -108,7 +108,7 @@ impl RecordedRun {
                 now += 10;
             }
             next = market.draw();
-            if scene == Scene::Contended && round % 10 == 9 {
+            if scene == RunKind::Contended && round % 10 == 9 {
                 // Create one more write than there are registers before any of them completes, so that two spend the
                 // same position.
                 (0..=market.registers().len()).for_each(|_| next.extend(market.draw_of(&[TradeKind::Register])));

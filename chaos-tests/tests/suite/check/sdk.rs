@@ -1,6 +1,6 @@
 //! The checker of the settlement API accepts true histories, and finds each kind of error in a falsified one.
 
-use chaos_tests::check::Property::{self, AsWritten, Delivery, Once, TrueAnswers};
+use chaos_tests::check::Property::{self, AsInstructed, AtMostOnce, CorrectResponses, Delivery};
 use chaos_tests::check::sdk::{LoggedEvent, SettlementLog, check, check_coverage};
 use chaos_tests::history::sdk::SdkMethod::*;
 use chaos_tests::history::sdk::*;
@@ -122,10 +122,10 @@ fn error(kind: &str, code: u16) -> SdkResult {
 #[test]
 fn funds_move_once_and_only_as_requested() {
     History::accepted().passes();
-    History::paid().change(|it| it.commit(pay("P", 60), EventKind::Paid)).violates(Once, "twice");
-    History::paid().change(|it| it.log.unexplained_batches.push(3)).violates(Once, "without a reference");
-    History::accepted().change(|it| it.log.events[3].settlement.references.clear()).violates(Once, "lacks");
-    History::paid().change(|it| it.calls[1].request = pay("P", 6)).violates(AsWritten, "no call had requested");
+    History::paid().change(|it| it.commit(pay("P", 60), EventKind::Paid)).violates(AtMostOnce, "twice");
+    History::paid().change(|it| it.log.unexplained_batches.push(3)).violates(AtMostOnce, "without a reference");
+    History::accepted().change(|it| it.log.events[3].settlement.references.clear()).violates(AtMostOnce, "lacks");
+    History::paid().change(|it| it.calls[1].request = pay("P", 6)).violates(AsInstructed, "no call had requested");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_repeat_returns_the_original_and_other_content_conflicts() {
         (pay("P", 61), repeat(1), "different content"),
         (pay("Q", 60), repeat(1), "did not have that state"),
     ] {
-        History::paid().call(request, result).violates(TrueAnswers, words);
+        History::paid().call(request, result).violates(CorrectResponses, words);
     }
 }
 
@@ -147,7 +147,7 @@ fn only_a_call_without_a_definite_failure_may_take_effect() {
     History::paid().change(|it| it.calls[1].result = None).passes();
     History::paid().change(|it| it.calls[1].result = Some(error("outcome_unknown", 304))).passes();
     for denial in [error("rejected", 400), error("unavailable", 317)] {
-        History::paid().change(|it| it.calls[1].result = Some(denial)).violates(TrueAnswers, "reported no effect");
+        History::paid().change(|it| it.calls[1].result = Some(denial)).violates(CorrectResponses, "reported no effect");
     }
 }
 
@@ -166,7 +166,7 @@ fn a_failure_needs_a_true_reason() {
         (trade(Accept, "bob"), error("rejected", 432), "did not apply"),
         (trade(Reject, "bob"), error("rejected", 213), "did not apply"),
     ] {
-        History::proposed().call(request, result).violates(TrueAnswers, words);
+        History::proposed().call(request, result).violates(CorrectResponses, words);
     }
 }
 
@@ -178,24 +178,24 @@ fn not_after_limits_commits_and_makes_a_rejection_final() {
     };
     let commit = |not_after| move |it: &mut History| it.commit(until(not_after), EventKind::Paid);
     History::paid().change(commit(3_001)).passes();
-    History::paid().change(commit(3_000)).violates(AsWritten, "despite its not_after");
+    History::paid().change(commit(3_000)).violates(AsInstructed, "despite its not_after");
     History::paid().call(until(2_000), error("rejected", 200)).passes();
     History::paid()
         .call(until(3_001), error("rejected", 200))
         .change(commit(3_001))
-        .violates(TrueAnswers, "did not apply");
+        .violates(CorrectResponses, "did not apply");
 }
 
 #[test]
 fn a_read_is_neither_stale_nor_ahead_of_the_log() {
     let mut history = History::paid();
-    history.call(read(Lookup, "P"), SdkResult::Unused).violates(TrueAnswers, "had been used");
+    history.call(read(Lookup, "P"), SdkResult::Unused).violates(CorrectResponses, "had been used");
     history.change(|it| it.calls[1].answered = Some(99)).passes();
     History::accepted().call(read(Lookup, "T"), repeat(3)).passes();
-    History::accepted().call(read(Lookup, "T"), repeat(2)).violates(TrueAnswers, "did not have that state");
+    History::accepted().call(read(Lookup, "T"), repeat(2)).violates(CorrectResponses, "did not have that state");
     let mut history = History::proposed();
     let expired = SdkResult::Settlement(SdkSettlement { state: SdkState::Expired, ..logged(2) });
-    history.call(read(Wait, "T"), expired).violates(TrueAnswers, "did not have that state");
+    history.call(read(Wait, "T"), expired).violates(CorrectResponses, "did not have that state");
     history.change(|it| it.log.end_ms = 10_000).passes();
     let balance = |available| SdkResult::Balances(vec![SdkBalance { available: amount(available), locked: amount(5) }]);
     History::proposed().call(read(Balances, ""), balance(35)).passes();

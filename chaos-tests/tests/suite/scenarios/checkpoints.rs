@@ -31,7 +31,7 @@ scenarios! {
 }
 
 /// The number of batches in a retention period.
-const PERIOD: u64 = KEEP_HISTORY_MS_MIN / 1_000;
+const RETENTION_BATCHES: u64 = KEEP_HISTORY_MS_MIN / 1_000;
 
 /// Delays that a test puts between a prover and all nodes.
 #[derive(Debug, Default)]
@@ -124,7 +124,7 @@ impl ProvedLedger {
     async fn pruning(seed: u64) -> Result<Self, String> {
         let mut ledger = Self::new(seed).await;
         ledger.start().await;
-        ledger.add_batches(PERIOD + 5).await;
+        ledger.add_batches(RETENTION_BATCHES + 5).await;
         ledger.catches_up().await?;
         Ok(ledger)
     }
@@ -188,9 +188,9 @@ impl ProvedLedger {
     /// another period.
     async fn crash_ahead_of_attestation(&mut self) -> Vec<u8> {
         self.delay_attestations(true);
-        self.add_batches(PERIOD + 5).await;
+        self.add_batches(RETENTION_BATCHES + 5).await;
         let attestation = self.last_delayed_attestation();
-        self.add_batches(PERIOD).await;
+        self.add_batches(RETENTION_BATCHES).await;
         self.crash().await;
         self.delay_attestations(false);
         attestation
@@ -211,7 +211,7 @@ impl ProvedLedger {
     /// those directories.
     fn break_disk(&self) -> Vec<PathBuf> {
         let path = |batch: u64| self.directory.path().join(format!("replay-{batch:020}.copy.partial"));
-        let obstacles: Vec<_> = (1..=self.state().head().batch + 4 * PERIOD).map(path).collect();
+        let obstacles: Vec<_> = (1..=self.state().head().batch + 4 * RETENTION_BATCHES).map(path).collect();
         obstacles.iter().for_each(|path| fs::create_dir(path).unwrap());
         obstacles
     }
@@ -253,7 +253,7 @@ async fn a_prover_resumes_if_its_attestation_commits_during_the_restart(seed: u6
 async fn a_prover_that_could_not_write_checkpoints_resumes(seed: u64) -> Verdict {
     let mut ledger = ProvedLedger::pruning(seed).await?;
     let obstacles = ledger.break_disk();
-    ledger.add_batches(2 * PERIOD).await;
+    ledger.add_batches(2 * RETENTION_BATCHES).await;
     ledger.crash().await;
     obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
     ledger.add_batches(1).await;
@@ -264,7 +264,7 @@ async fn a_prover_that_could_not_write_checkpoints_resumes(seed: u64) -> Verdict
 async fn a_prover_continues_without_a_restart_once_its_disk_recovers(seed: u64) -> Verdict {
     let ledger = ProvedLedger::pruning(seed).await?;
     let obstacles = ledger.break_disk();
-    ledger.add_batches(3 * PERIOD).await;
+    ledger.add_batches(3 * RETENTION_BATCHES).await;
     require(ledger.state().held_back_batches() > 0, "pruning does not wait for the disk")?;
     obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
     ledger.catches_up().await
@@ -277,7 +277,7 @@ async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdic
     ledger.delay_attestations(true);
     ledger.start().await;
     let mut last_unpruned = 0;
-    for _ in 0..2 * PERIOD {
+    for _ in 0..2 * RETENTION_BATCHES {
         ledger.add_batches(1).await;
         if ledger.state().earliest_batch() == 1 {
             last_unpruned = ledger.state().head().batch;
@@ -291,7 +291,7 @@ async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdic
     )?;
     ledger.delay_attestations(false);
     // the ledger retains a new key's starting point for one more period
-    ledger.add_batches(2 * PERIOD).await;
+    ledger.add_batches(2 * RETENTION_BATCHES).await;
     ledger.catches_up().await?;
     ledger.crash().await;
     ledger.add_batches(1).await;
@@ -302,10 +302,10 @@ async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdic
 async fn delayed_attestations_do_not_fill_the_disk_with_checkpoints(seed: u64) -> Verdict {
     let ledger = ProvedLedger::pruning(seed).await?;
     ledger.delay_attestations(true);
-    ledger.add_batches(6 * PERIOD).await;
+    ledger.add_batches(6 * RETENTION_BATCHES).await;
     require(ledger.checkpoints() == 9, &format!("there are {} checkpoints", ledger.checkpoints()))?;
     ledger.delay_attestations(false);
     ledger.catches_up().await?;
-    ledger.add_batches(PERIOD).await;
+    ledger.add_batches(RETENTION_BATCHES).await;
     require(ledger.checkpoints() == 2, &format!("{} checkpoints remain", ledger.checkpoints()))
 }

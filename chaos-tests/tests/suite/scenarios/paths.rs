@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chaos_tests::sim::clock::NodeClock;
-use chaos_tests::sim::governors::Appointment;
+use chaos_tests::sim::governors::AppointmentTime;
 use chaos_tests::workload::WorkloadMarket;
 use futures::future::{join, join_all};
 use ledger::entry::ConfigurationChange;
@@ -35,13 +35,13 @@ scenarios! {
 
 /// The time within which a node must report a fault. `RECOVERY_TIMEOUT` is the time within which the report must clear
 /// afterwards.
-const DETECTION: Duration = Duration::from_secs(10);
-const RECOVERY: Duration = Duration::from_secs(3);
-const NOT_READY: [&str; 2] = ["leader_unreachable", "no_validator"];
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+const UNREADY_CONDITIONS: [&str; 2] = ["leader_unreachable", "no_validator"];
 
 impl Scenario {
     /// Creates a cluster in which bundles need two certificates, and only one of two validators is running.
-    async fn with_two_certificates(seed: u64, appointment: Option<Appointment>) -> Self {
+    async fn with_two_certificates(seed: u64, appointment: Option<AppointmentTime>) -> Self {
         let scenario =
             Self::begin(seed, |it| (it.validators, it.certificates, it.appointment) = (2, 2, appointment)).await;
         scenario.cluster.crash_validator(0);
@@ -118,7 +118,7 @@ impl Scenario {
     /// nothing, and that no node fails its readiness probe needlessly.
     async fn reports(&self, affected: &[NodeId], condition: &str) -> Verdict {
         let (nodes, has_flapped) = (self.cluster.nodes(), Cell::new(false));
-        let stays_ready = |id: &NodeId| !affected.contains(id) || !NOT_READY.contains(&condition);
+        let stays_ready = |id: &NodeId| !affected.contains(id) || !UNREADY_CONDITIONS.contains(&condition);
         let is_reported = || {
             has_flapped.set(has_flapped.get() || nodes.iter().any(|id| stays_ready(id) && !self.passes_readiness(*id)));
             nodes.iter().all(|id| {
@@ -126,7 +126,7 @@ impl Scenario {
                     && self.passes_readiness(*id) == stays_ready(id)
             })
         };
-        let is_stable = within(DETECTION, is_reported).await && !within(SECOND * 4, || !is_reported()).await;
+        let is_stable = within(DETECTION_TIMEOUT, is_reported).await && !within(SECOND * 4, || !is_reported()).await;
         let found: Vec<_> = nodes.iter().map(|id| self.active_conditions(*id)).collect();
         require(is_stable, &format!("expected {condition} at {affected:?}, found {found:?}"))?;
         require(!has_flapped.get(), "a node failed readiness needlessly")
@@ -137,7 +137,7 @@ impl Scenario {
         self.parts.network.heal();
         self.cluster.start_all().await;
         let is_healthy = || self.cluster.nodes().into_iter().all(|id| self.active_conditions(id).is_empty());
-        require(within(RECOVERY, is_healthy).await, "a condition outlasts its fault")?;
+        require(within(RECOVERY_TIMEOUT, is_healthy).await, "a condition outlasts its fault")?;
         sleep(SECOND).await;
         let before = self.workarounds();
         for id in self.cluster.nodes() {
@@ -222,7 +222,7 @@ async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> Ve
 }
 
 async fn a_governed_ledger_settles_without_validators_and_over_a_relay(seed: u64) -> Verdict {
-    let scenario = Scenario::with_two_certificates(seed, Some(Appointment::AtStart)).await;
+    let scenario = Scenario::with_two_certificates(seed, Some(AppointmentTime::AtStart)).await;
     let [leader, _, follower] = scenario.roles;
     scenario.cluster.crash_validator(1);
     scenario.settles_at(leader).await?;
@@ -267,6 +267,6 @@ async fn slow_validators_never_make_every_node_unready(seed: u64) -> Verdict {
         join(scenario.never("no node is ready", none_is_ready), load).await.0?;
     }
     scenario.cluster.set_delay(0, Duration::ZERO..=Duration::ZERO);
-    sleep(RECOVERY).await;
+    sleep(RECOVERY_TIMEOUT).await;
     scenario.recovers_from_path_faults().await
 }

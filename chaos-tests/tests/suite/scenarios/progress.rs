@@ -25,7 +25,7 @@ scenarios! {
     short_pauses_do_not_depose_the_leader, PauseSilencesLeader => "election";
 }
 
-const ALL: [NodeId; 3] = [1, 2, 3];
+const ALL_NODES: [NodeId; 3] = [1, 2, 3];
 
 fn limited_size() -> FlowProperties {
     FlowProperties { message_bytes_max: Some(8_192), ..FlowProperties::default() }
@@ -33,7 +33,7 @@ fn limited_size() -> FlowProperties {
 
 impl Scenario {
     fn impair(&self, rule: FlowRule) {
-        let addresses = ALL.map(|id| (self.cluster.address(id), id));
+        let addresses = ALL_NODES.map(|id| (self.cluster.address(id), id));
         self.parts.network.impair(Impairments { rules: vec![rule], ..Impairments::default() }, addresses.into());
     }
 
@@ -42,7 +42,7 @@ impl Scenario {
         let slow = FlowProperties { bytes_per_second: Some(bytes_per_second), ..FlowProperties::default() };
         self.impair(FlowRule {
             classes: vec![TrafficClass::Replication, TrafficClass::Bulk],
-            ..FlowRule::between(&ALL, &ALL, slow)
+            ..FlowRule::between(&ALL_NODES, &ALL_NODES, slow)
         });
     }
 
@@ -60,7 +60,11 @@ impl Scenario {
 async fn an_idle_leader_that_nobody_can_reach_gives_way_within_five_seconds(seed: u64) -> Verdict {
     let scenario = Scenario::preferring(seed, 3, &[1]).await;
     let (term, began) = (scenario.term(), Instant::now());
-    scenario.impair(FlowRule::between(&ALL, &[1], FlowProperties { is_blocked: true, ..FlowProperties::default() }));
+    scenario.impair(FlowRule::between(
+        &ALL_NODES,
+        &[1],
+        FlowProperties { is_blocked: true, ..FlowProperties::default() },
+    ));
     require(within(SECOND * 5, || scenario.term() > term).await, "node 1 still leads")?;
     require(scenario.write_at(2).await.is_ok() && began.elapsed() < SECOND * 5, "commits resume late")?;
     sleep(SECOND * 60).await;
@@ -70,7 +74,7 @@ async fn an_idle_leader_that_nobody_can_reach_gives_way_within_five_seconds(seed
 
 async fn a_leader_whose_entries_reach_nobody_gives_way_until_its_fault_ends(seed: u64) -> Verdict {
     let scenario = Scenario::preferring(seed, 3, &[1]).await;
-    scenario.impair(FlowRule::between(&[1], &ALL, limited_size()));
+    scenario.impair(FlowRule::between(&[1], &ALL_NODES, limited_size()));
     scenario.write_large_at(2).await?;
     require(!within(SECOND * 60, || scenario.cluster.leaders() == [1]).await, "node 1 takes the lead back")?;
     require(scenario.active_conditions(1) == ["leader_demoted"], "node 1 does not report its demotion")?;
@@ -83,7 +87,7 @@ async fn a_leader_whose_entries_reach_nobody_gives_way_until_its_fault_ends(seed
 
 async fn a_leader_that_cannot_receive_large_bundles_gives_way(seed: u64) -> Verdict {
     let scenario = Scenario::preferring(seed, 3, &[1]).await;
-    scenario.impair(FlowRule::between(&ALL, &[1], limited_size()));
+    scenario.impair(FlowRule::between(&ALL_NODES, &[1], limited_size()));
     scenario.write_large_at(2).await
 }
 
@@ -161,7 +165,7 @@ async fn slow_disks_elect_a_leader_and_fast_ones_do_so_quickly_again(seed: u64) 
 async fn disks_that_are_all_slow_commit_without_an_election(seed: u64) -> Verdict {
     let scenario = &Scenario::preferring(seed, 3, &[1]).await;
     let term = scenario.term();
-    ALL.into_iter().for_each(|id| scenario.set_sync_time(id, SECOND * 3));
+    ALL_NODES.into_iter().for_each(|id| scenario.set_sync_time(id, SECOND * 3));
     let propose = async |second| {
         sleep(SECOND * second).await;
         scenario.propose(1, SECOND * 20).await

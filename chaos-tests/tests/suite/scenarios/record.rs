@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chaos_tests::sim::archive::{RecordModel, SimArchive, StoreCondition};
+use chaos_tests::sim::archive::{ArchiveModel, SimArchive, StoreCondition};
 use chaos_tests::sim::cluster::{ProverBehaviour, ProverKey};
 use chaos_tests::sim::provers::Provers;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
@@ -29,31 +29,31 @@ scenarios! {
 }
 
 /// The number of batches in a retention period.
-const PERIOD: u64 = KEEP_HISTORY_MS_MIN / 1_000;
+const RETENTION_BATCHES: u64 = KEEP_HISTORY_MS_MIN / 1_000;
 /// The index of the first of the two provers. The ledger requires a proof from one of them.
-const OLD: usize = 0;
-const NEW: usize = 1;
+const OLD_PROVER: usize = 0;
+const NEW_PROVER: usize = 1;
 
-struct RecordedLedger {
+struct ArchivedLedger {
     scenario: Scenario,
     provers: Provers,
     archive: SimArchive,
-    model: RecordModel,
+    model: ArchiveModel,
 }
 
 /// Runs a script on a ledger whose provers and backup process have not started yet.
-async fn script(seed: u64, protocol: Protocol, steps: impl AsyncFnOnce(&mut RecordedLedger) -> Verdict) -> Verdict {
+async fn script(seed: u64, protocol: Protocol, steps: impl AsyncFnOnce(&mut ArchivedLedger) -> Verdict) -> Verdict {
     let keys = [7, 8].map(|it| ProverKey { key: SigningKey::from_seed([it; 32]), behaviour: ProverBehaviour::Honest });
     let scenario = Scenario::begin(seed, |options| (options.provers, options.protocol) = (keys.into(), protocol)).await;
     let (world, network, cluster) = (&scenario.parts.world, &scenario.parts.network, &scenario.cluster);
     let (provers, archive) = (Provers::new(world, network, cluster), SimArchive::new(world, network, cluster).await);
-    let mut ledger = RecordedLedger { scenario, provers, model: RecordModel::new(&archive), archive: archive.clone() };
+    let mut ledger = ArchivedLedger { scenario, provers, model: ArchiveModel::new(&archive), archive: archive.clone() };
     let verdict = archive.host_during(Box::pin(steps(&mut ledger))).await;
     ledger.provers.end();
     verdict.and(ledger.scenario.no_violation())
 }
 
-impl RecordedLedger {
+impl ArchivedLedger {
     fn state(&self) -> Arc<LedgerState> {
         Arc::clone(self.scenario.replica(1).state())
     }
@@ -86,19 +86,19 @@ impl RecordedLedger {
     /// Removes the key of the running prover, and starts the other one from a checkpoint that is ahead of the attestations.
     /// Returns the skipped batch. The old prover is then down, and the archive cannot be read.
     async fn skip_a_batch(&mut self) -> Result<u64, String> {
-        self.provers.start(OLD).await;
-        self.add_batches(PERIOD + 5).await?;
-        let stolen = self.provers.setup(OLD, |setup| setup.options.key.party());
+        self.provers.start(OLD_PROVER).await;
+        self.add_batches(RETENTION_BATCHES + 5).await?;
+        let stolen = self.provers.setup(OLD_PROVER, |setup| setup.options.key.party());
         self.configure(ConfigurationChange::RemoveProvers(vec![stolen])).await;
         sleep(SECOND).await;
-        self.provers.stop(OLD).await;
-        let (skipped, checkpoint) = (self.state().head().batch, self.provers.newest_checkpoint(OLD));
-        self.provers.setup(NEW, |setup| {
+        self.provers.stop(OLD_PROVER).await;
+        let (skipped, checkpoint) = (self.state().head().batch, self.provers.newest_checkpoint(OLD_PROVER));
+        self.provers.setup(NEW_PROVER, |setup| {
             setup.replace_disk(checkpoint);
             (setup.has_peers, setup.archive) = (true, Some(self.archive.repository()));
         });
         self.archive.set_storage(StoreCondition::Refusing);
-        self.provers.start(NEW).await;
+        self.provers.start(NEW_PROVER).await;
         self.add_batches(1).await.map(|()| skipped)
     }
 
@@ -128,7 +128,7 @@ impl RecordedLedger {
         let is_attested = || state.proof_status().attested_batch == state.head().batch;
         self.scenario.eventually("attestation does not reach the head", is_attested).await?;
         let head = state.head().batch;
-        self.add_batches(PERIOD + 5).await?;
+        self.add_batches(RETENTION_BATCHES + 5).await?;
         require(!self.warns_of_gap(), "the warning remains")?;
         require(state.earliest_evidence_batch() > head, "pruning does not resume")
     }
@@ -136,8 +136,8 @@ impl RecordedLedger {
     /// Makes pruning wait for an archive that has not started, for longer than the retention period.
     async fn wait_for_archive(&mut self) -> Verdict {
         self.configure(Setting::PruneUnarchived(false).change()).await;
-        self.provers.start(OLD).await;
-        self.add_batches(PERIOD + 5).await?;
+        self.provers.start(OLD_PROVER).await;
+        self.add_batches(RETENTION_BATCHES + 5).await?;
         self.model.check_retention().await
     }
 }
@@ -149,10 +149,10 @@ fn detects(checked: Verdict, words: &str) -> Verdict {
 async fn a_skipped_batch_holds_back_attestation_and_pruning(seed: u64) -> Verdict {
     script(seed, Protocol::NEWEST, async |ledger| {
         let gap = ledger.skip_a_batch().await?;
-        ledger.add_batches(2 * PERIOD).await?;
+        ledger.add_batches(2 * RETENTION_BATCHES).await?;
         ledger.reports_gap(gap)?;
         require(ledger.state().earliest_evidence_batch() <= gap, "the gap is pruned")?;
-        ledger.provers.start(OLD).await;
+        ledger.provers.start(OLD_PROVER).await;
         ledger.resumes().await
     })
     .await
@@ -163,7 +163,7 @@ async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
         let hole = ledger.skip_a_batch().await?;
         ledger.upgrade(hole).await?;
         // The old prover's key is removed, so it only serves an earlier checkpoint.
-        ledger.provers.start(OLD).await;
+        ledger.provers.start(OLD_PROVER).await;
         ledger.resumes().await
     })
     .await
@@ -174,7 +174,7 @@ async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
         ledger.archive.set_running(true);
         let hole = ledger.skip_a_batch().await?;
         ledger.archive.set_storage(StoreCondition::Healthy);
-        ledger.add_batches(PERIOD + 5).await?;
+        ledger.add_batches(RETENTION_BATCHES + 5).await?;
         require(ledger.state().earliest_evidence_batch() > hole, "the hole is not pruned")?;
         detects(ledger.model.audit(1).await, &format!("lacks proofs of batch {hole}:"))?;
         ledger.archive.set_storage(StoreCondition::Refusing);
@@ -191,11 +191,11 @@ async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
 async fn a_gap_whose_batches_are_gone_holds_until_it_is_acknowledged(seed: u64) -> Verdict {
     script(seed, Protocol::POLICIES, async |ledger| {
         let hole = ledger.skip_a_batch().await?;
-        ledger.add_batches(PERIOD + 5).await?;
+        ledger.add_batches(RETENTION_BATCHES + 5).await?;
         ledger.upgrade(hole).await?;
         let boundary = ledger.state().earliest_evidence_batch();
         require(boundary > hole, "the hole is not pruned")?;
-        ledger.add_batches(2 * PERIOD).await?;
+        ledger.add_batches(2 * RETENTION_BATCHES).await?;
         ledger.reports_gap(hole)?;
         require(ledger.state().earliest_evidence_batch() == boundary, "pruning ignores the gap")?;
         let (group, api) = ledger.scenario.cluster.api(1).unwrap();
@@ -254,25 +254,26 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
     script(seed, Protocol::NEWEST, async |ledger| {
         ledger.provers.start_all().await;
         ledger.add_batches(2).await?;
-        ledger.provers.stop(OLD).await;
-        let (old, key) = (ledger.provers.setup(OLD, |setup| setup.options.key.party()), SigningKey::from_seed([9; 32]));
+        ledger.provers.stop(OLD_PROVER).await;
+        let (old, key) =
+            (ledger.provers.setup(OLD_PROVER, |setup| setup.options.key.party()), SigningKey::from_seed([9; 32]));
         ledger.configure(ConfigurationChange::RemoveProvers(vec![old])).await;
         ledger.configure(ConfigurationChange::AddProvers(vec![key.party()])).await;
-        ledger.add_batches(2 * PERIOD).await?;
+        ledger.add_batches(2 * RETENTION_BATCHES).await?;
         for id in ledger.scenario.roles {
             // the flush deletes the pruned attestations
             ledger.scenario.on(id, async |it| it.sequencer().trigger_snapshot().await.unwrap()).await;
         }
         sleep(SECOND).await;
-        ledger.provers.setup(OLD, |setup| {
+        ledger.provers.setup(OLD_PROVER, |setup| {
             setup.replace_disk(None);
             (setup.options.key, setup.options.succeeds) = (key, Some(old));
             (setup.has_peers, setup.archive) = (true, Some(ledger.archive.repository()));
         });
         ledger.archive.set_storage(StoreCondition::Unavailable);
-        ledger.provers.start(OLD).await;
+        ledger.provers.start(OLD_PROVER).await;
         ledger.add_batches(3).await?;
-        ledger.provers.stop(NEW).await;
+        ledger.provers.stop(NEW_PROVER).await;
         ledger.resumes().await
     })
     .await
@@ -280,18 +281,18 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
 
 async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdict {
     /// The number of batches after which a prover attests without waiting for its interval.
-    const RUN: u64 = 256;
+    const ATTESTATION_BATCHES_MAX: u64 = 256;
     script(seed, Protocol::NEWEST, async |ledger| {
-        ledger.provers.setup(OLD, |setup| setup.options.interval = SECOND * 3_600);
-        ledger.provers.start(OLD).await;
+        ledger.provers.setup(OLD_PROVER, |setup| setup.options.interval = SECOND * 3_600);
+        ledger.provers.start(OLD_PROVER).await;
         // under a short retention period, the prover would attest early in order to write checkpoints
-        for days in 1..=3 * RUN {
+        for days in 1..=3 * ATTESTATION_BATCHES_MAX {
             ledger.configure(ConfigurationChange::KeepHistory(Some(days * 86_400_000))).await;
         }
         sleep(SECOND).await;
         let (status, head) = (ledger.state().proof_status(), ledger.state().head().batch);
         require(
-            head - status.attested_batch < RUN,
+            head - status.attested_batch < ATTESTATION_BATCHES_MAX,
             &format!("{} of {head} batches are attested", status.attested_batch),
         )?;
         require(status.attestations <= 4, &format!("{} attestations ignore the interval", status.attestations))

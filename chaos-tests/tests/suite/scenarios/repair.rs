@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use chaos_tests::sim::disk::{CorruptFile, Corruption, Moment};
-use chaos_tests::sim::governors::Appointment;
+use chaos_tests::sim::disk::{CorruptFile, Corruption, CrashPoint};
+use chaos_tests::sim::governors::AppointmentTime;
 use ledger::protocol::Protocol;
 use storage::Table;
 use tokio::time::sleep;
@@ -239,7 +239,7 @@ async fn a_later_vote_survives(seed: u64) -> Verdict {
     sleep(SECOND).await;
     scenario.cluster.crash(leader);
     scenario.cluster.disk(voter).conditions().set_sync(TICK * 4..=TICK * 4);
-    scenario.eventually("there is no election", || scenario.cluster.disk(voter).has_unsynced(Moment::Vote)).await?;
+    scenario.eventually("there is no election", || scenario.cluster.disk(voter).has_unsynced(CrashPoint::Vote)).await?;
     // the vote becomes durable, but no entry of the new term arrives
     scenario.cut(candidate, voter);
     sleep(SECOND / 10).await;
@@ -262,7 +262,7 @@ async fn a_rolled_back_disk_is_not_repaired(seed: u64) -> Verdict {
 }
 
 async fn under_governors_one_source_needs_the_operator(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |options| options.appointment = Some(Appointment::AtStart)).await;
+    let scenario = Scenario::purged(seed, |options| options.appointment = Some(AppointmentTime::AtStart)).await;
     let (cluster, [_, id, other]) = (&scenario.cluster, scenario.roles);
     scenario.restart_corrupt(id).await;
     scenario.eventually("two sources are not enough", || cluster.is_intact(id)).await?;

@@ -36,7 +36,7 @@ scenarios! {
     peers_detect_policies_that_match_a_forged_digest;
 }
 
-const DELAY: Duration = Duration::from_secs(60);
+const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 const TWO_DAYS_MS: i64 = 2 * 86_400_000;
 const RECOVERY_KEY: u8 = 99;
 
@@ -45,7 +45,8 @@ fn key(number: u8) -> SigningKey {
 }
 
 fn policy(number: u8) -> Policy {
-    Policy::single(key(number).party().into()).with_recovery(Quorum::new(1, [key(RECOVERY_KEY).party().into()]), DELAY)
+    Policy::single(key(number).party().into())
+        .with_recovery(Quorum::new(1, [key(RECOVERY_KEY).party().into()]), RECOVERY_DELAY)
 }
 
 /// The holder of one generation of a party's keys.
@@ -268,7 +269,7 @@ async fn a_restore_revives_no_revoked_key(seed: u64) -> Verdict {
         node.serves(carol.successor(31)).await?;
     }
     require(first.reapply(of_bob.clone()).await.is_blocked, "the recovery does not wait again")?;
-    sleep(DELAY).await;
+    sleep(RECOVERY_DELAY).await;
     second.refuses(&revoked, "after the delay").await?;
     require(second.reapply(of_bob).await.applied == 2, "the recovery does not complete")?;
     second.refuses(&revoked, "in the end").await?;
@@ -298,7 +299,7 @@ async fn conflicting_copies_are_refused_and_an_operator_can_unblock(seed: u64) -
     node.resume(&[alice]).await;
     require(!node.reapply(alice.recovery(12)).await.is_blocked, "an operator blocks a party that has access")?;
     node.serves(alice).await?;
-    sleep(DELAY).await;
+    sleep(RECOVERY_DELAY).await;
     require(node.relays(bob.recovery(22).remove(1)).await, "a blocked party cannot complete its recovery")?;
     node.serves(bob.successor(22)).await
 }

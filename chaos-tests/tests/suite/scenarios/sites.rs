@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chaos_tests::sim::clock::NodeClock;
-use chaos_tests::sim::sites::DrawnLinks;
+use chaos_tests::sim::sites::RandomSiteLinks;
 use chaos_tests::workload::WorkloadMarket;
 use futures::future::join_all;
 use node::gateway::Lane;
@@ -79,7 +79,7 @@ impl Scenario {
 }
 
 async fn writes_take_the_shortest_path_over_random_links(seed: u64) -> Verdict {
-    let links = DrawnLinks::of_seed(seed);
+    let links = RandomSiteLinks::of_seed(seed);
     let scenario = Scenario::over(seed, 100, links.topology()).await;
     let ([to_second, to_third, _], term) = (links.rtt_ms.map(Duration::from_millis), scenario.term());
     for (node, to_leader) in [(1, Duration::ZERO), (2, to_second), (3, to_third)] {

@@ -16,15 +16,15 @@ use prover::attester::{Attester, AttesterDependencies, AttesterOptions};
 use seams::{Address, TaskGroup};
 use tokio::time::{Instant, sleep};
 
-use super::{MARKER, SECOND, Scenario, TICK, Verdict, require, scenarios};
+use super::{MARKER_RETENTION_MS, SECOND, Scenario, TICK, Verdict, require, scenarios};
 
 scenarios! {
     a_verdict_is_superseded_by_a_proof_and_then_a_removal, SupersededWithoutApproval => "before the recovery is complete";
     a_verdict_is_superseded_by_a_removal_and_then_a_proof;
 }
 
-const OLD: u8 = 71;
-const NEW: u8 = 72;
+const OLD_KEY_SEED: u8 = 71;
+const NEW_KEY_SEED: u8 = 72;
 
 #[derive(Clone, Copy)]
 enum RecoveryStep {
@@ -48,24 +48,26 @@ async fn recover(seed: u64, steps: [RecoveryStep; 2]) -> Verdict {
         scenario.on(survivor, async move |it| it.configure(change, deadline).await).await.unwrap();
     };
     let progress = |number| scenario.replica(survivor).state().proof_status().provers.remove(&key(number).party())?;
-    configure(ConfigurationChange::AddProvers(vec![key(OLD).party(), key(NEW).party()])).await;
+    configure(ConfigurationChange::AddProvers(vec![key(OLD_KEY_SEED).party(), key(NEW_KEY_SEED).party()])).await;
     scenario.commit_marker(survivor).await?;
-    let old = start_prover(&scenario, OLD, directory.path()).await;
-    scenario.eventually("no alarm is raised", || progress(OLD).is_some_and(|it| it.alarm.is_some())).await?;
-    let batch = progress(OLD).unwrap().last_batch;
+    let old = start_prover(&scenario, OLD_KEY_SEED, directory.path()).await;
+    scenario.eventually("no alarm is raised", || progress(OLD_KEY_SEED).is_some_and(|it| it.alarm.is_some())).await?;
+    let batch = progress(OLD_KEY_SEED).unwrap().last_batch;
     crash(old).await;
     for step in steps {
         require(!audit_passes(&scenario, batch).await, "an audit passes before the recovery is complete")?;
         match step {
-            RecoveryStep::Remove => configure(ConfigurationChange::RemoveProvers(vec![key(OLD).party()])).await,
+            RecoveryStep::Remove => {
+                configure(ConfigurationChange::RemoveProvers(vec![key(OLD_KEY_SEED).party()])).await
+            }
             RecoveryStep::Prove => {
-                let interrupted = start_prover(&scenario, NEW, directory.path()).await;
+                let interrupted = start_prover(&scenario, NEW_KEY_SEED, directory.path()).await;
                 sleep(TICK * u32::try_from(scenario.parts.world.number() % 8).unwrap()).await;
                 scenario.cluster.crash(leader);
                 crash(interrupted).await;
-                let new = start_prover(&scenario, NEW, directory.path()).await;
+                let new = start_prover(&scenario, NEW_KEY_SEED, directory.path()).await;
                 scenario.cluster.start(leader).await;
-                let is_proved = || progress(NEW).is_some_and(|it| it.proved_batch >= batch);
+                let is_proved = || progress(NEW_KEY_SEED).is_some_and(|it| it.proved_batch >= batch);
                 scenario.eventually("the batch is never proved", is_proved).await?;
                 crash(new).await;
             }
@@ -81,7 +83,7 @@ fn key(number: u8) -> SigningKey {
 /// Makes the marker's batch look invalid.
 fn drop_marker(record: Bytes) -> Bytes {
     let mut record: BatchRecord = borsh::from_slice(&record).unwrap();
-    record.change.take_if(|change| *change == ConfigurationChange::KeepHistory(MARKER));
+    record.change.take_if(|change| *change == ConfigurationChange::KeepHistory(MARKER_RETENTION_MS));
     record.encode().into()
 }
 
@@ -96,9 +98,9 @@ fn nodes(scenario: &Scenario, is_tampered: bool) -> Vec<(String, Arc<dyn LedgerA
 async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (TaskGroup, Attester) {
     let (world, group) = (&scenario.parts.world, TaskGroup::new());
     let mut options = AttesterOptions::new(scenario.cluster.identity().cluster, key(number), directory.to_owned());
-    options.succeeds = (number == NEW).then(|| key(OLD).party());
+    options.succeeds = (number == NEW_KEY_SEED).then(|| key(OLD_KEY_SEED).party());
     let dependencies = AttesterDependencies {
-        nodes: nodes(scenario, number == OLD),
+        nodes: nodes(scenario, number == OLD_KEY_SEED),
         clock: Arc::new(NodeClock::exact(world)),
         entropy: Arc::new(world.branch()),
         judged_at_once: true,
@@ -120,7 +122,7 @@ async fn audit_passes(scenario: &Scenario, batch: u64) -> bool {
     let client = nodes(scenario, false).into_iter().fold(builder, |it, (_, node)| it.node(node)).connect().unwrap();
     let options = AuditOptions {
         nodes: TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 1),
-        provers: vec![key(OLD).party(), key(NEW).party()],
+        provers: vec![key(OLD_KEY_SEED).party(), key(NEW_KEY_SEED).party()],
         required: 1,
         first_batch: 1,
         last_batch: Some(batch),

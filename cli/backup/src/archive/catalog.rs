@@ -12,21 +12,21 @@ use ledger::merkle::assembly::{self, Subtree, SubtreeHashes};
 use ledger::merkle::empty_root;
 
 use super::ArchivedTransaction;
-use crate::index::{Frontiers, IndexEntry, KeyPage, Run, SearchKey, tree_path};
+use crate::index::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, tree_path};
 use crate::log::{self, LogObject, batches_of, continuation};
 use crate::{Repository, RepositoryFault};
 
 /// Small objects are downloaded together, up to this many objects and bytes.
-const READ_AHEAD: (usize, u64) = (32, 4 << 20);
+const READ_AHEAD_LIMITS: (usize, u64) = (32, 4 << 20);
 /// The limits of the object cache, in objects and bytes. Attestations follow their batches, so an audit reads each
 /// object twice in quick succession.
-const CACHED_OBJECTS: (usize, usize) = (128, 32 << 20);
-const CACHED_MANIFESTS: usize = 4;
+const OBJECT_CACHE_LIMITS: (usize, usize) = (128, 32 << 20);
+const CACHED_MANIFESTS_MAX: usize = 4;
 
 /// A range of consecutive batches: either an index run or one unindexed log object.
 #[derive(Debug, Clone, Copy)]
 enum Extent {
-    Indexed(Run),
+    Indexed(IndexRun),
     Unindexed((u64, u64)),
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Catalog {
     listing: Option<Vec<(u64, u64)>>,
     extents: Vec<Extent>,
     unindexed: BTreeMap<(u64, u64), Arc<[IndexEntry]>>,
-    manifests: VecDeque<(Run, Arc<[IndexEntry]>)>,
+    manifests: VecDeque<(IndexRun, Arc<[IndexEntry]>)>,
     objects: VecDeque<((u64, u64), Arc<LogObject>, usize)>,
 }
 
@@ -114,8 +114,8 @@ impl Catalog {
     pub(super) async fn batches(&mut self, first: u64) -> Result<Vec<BatchRecord>, RepositoryFault> {
         let (mut wanted, mut bytes) = (Vec::new(), 0);
         let mut next = first;
-        while wanted.len() < READ_AHEAD.0
-            && bytes < READ_AHEAD.1
+        while wanted.len() < READ_AHEAD_LIMITS.0
+            && bytes < READ_AHEAD_LIMITS.1
             && let Some(entry) = self.entry_of(next).await?
         {
             wanted.push(entry.object);
@@ -173,7 +173,7 @@ impl Catalog {
         let (hash, mut found) = (key.hash(), BTreeMap::new());
         for extent in self.extents.clone() {
             for range in self.candidates(extent, hash).await? {
-                let damaged = || RepositoryFault::ObjectDamaged(log::name(range));
+                let damaged = || RepositoryFault::ObjectCorrupt(log::name(range));
                 for record in &self.object(range).await?.batches {
                     let keys = SearchKey::of_batch(record).map_err(|_malformed| damaged())?;
                     for (_, position) in keys.into_iter().filter(|(other, _)| *other == key) {
@@ -294,7 +294,7 @@ impl Catalog {
         }
         let entries: Arc<[IndexEntry]> = self.repository.decoded::<Vec<IndexEntry>>(&run.path()).await?.into();
         self.manifests.push_front((run, Arc::clone(&entries)));
-        self.manifests.truncate(CACHED_MANIFESTS);
+        self.manifests.truncate(CACHED_MANIFESTS_MAX);
         Ok(entries)
     }
 
@@ -320,8 +320,8 @@ impl Catalog {
                 ));
             }
         }
-        self.objects.truncate(CACHED_OBJECTS.0);
-        while self.objects.iter().map(|(.., bytes)| bytes).sum::<usize>() > CACHED_OBJECTS.1 {
+        self.objects.truncate(OBJECT_CACHE_LIMITS.0);
+        while self.objects.iter().map(|(.., bytes)| bytes).sum::<usize>() > OBJECT_CACHE_LIMITS.1 {
             self.objects.pop_back();
         }
         Ok(loaded)

@@ -22,8 +22,8 @@ use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore};
 
 use crate::log::{LogObject, batches_of, name};
-use crate::protection::Seal;
-use crate::store::{Objects, Request};
+use crate::protection::ObjectProtection;
+use crate::store::{ObjectStorage, StorageFuture};
 use crate::{ArchiveReader, Repository, SearchKey};
 
 const BATCHES: u64 = 120;
@@ -32,17 +32,17 @@ const BATCHES: u64 = 120;
 #[derive(Debug)]
 struct RecordingStore(Arc<dyn ObjectStore>, Mutex<Vec<String>>);
 
-impl Objects for RecordingStore {
-    fn fetch<'a>(&'a self, name: &'a str) -> Request<'a, Option<Vec<u8>>> {
+impl ObjectStorage for RecordingStore {
+    fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>> {
         self.1.lock().unwrap().push(name.to_owned());
         self.0.fetch(name)
     }
 
-    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()> {
+    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()> {
         self.0.store(name, content)
     }
 
-    fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>> {
+    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
         self.0.listing(folder)
     }
 
@@ -51,11 +51,11 @@ impl Objects for RecordingStore {
         folder: &'a str,
         after: &'a str,
         until: Option<&'a str>,
-    ) -> Request<'a, Vec<ObjectMeta>> {
+    ) -> StorageFuture<'a, Vec<ObjectMeta>> {
         self.0.partial_listing(folder, after, until)
     }
 
-    fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
+    fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         self.0.remove(names)
     }
 }
@@ -100,7 +100,7 @@ impl Fixture {
             );
         }
         let store = Arc::new(RecordingStore(Arc::new(InMemory::new()), Mutex::default()));
-        Self { batches, subtrees, repository: Repository::new(store.clone(), Seal::Checksum), store }
+        Self { batches, subtrees, repository: Repository::new(store.clone(), ObjectProtection::Checksum), store }
     }
 
     fn records(&self, batches: RangeInclusive<u64>) -> Vec<BatchRecord> {

@@ -6,7 +6,7 @@ use ledger::coverage::BatchSet;
 use ledger::identifier::canonical_bytes;
 use ledger::merkle::MerkleFrontier;
 
-use super::{Frontiers, IndexEntry, KeyPage, Run, SearchKey, tree_path};
+use super::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, tree_path};
 use crate::log::{self, batches_of, continuation};
 
 use crate::{Repository, RepositoryFault};
@@ -78,7 +78,7 @@ impl Repository {
         Ok(())
     }
 
-    async fn delete_run(&self, run: &Run) -> Result<(), RepositoryFault> {
+    async fn delete_run(&self, run: &IndexRun) -> Result<(), RepositoryFault> {
         self.delete((0..run.pages()).map(|page| run.page_path(page)).chain([run.path()]).collect()).await
     }
 
@@ -86,9 +86,9 @@ impl Repository {
         &self,
         (first, last): (u64, u64),
         objects: &[(u64, u64)],
-        previous: Option<&Run>,
+        previous: Option<&IndexRun>,
         fetch_frontier: &impl AsyncFn(u64) -> Option<MerkleFrontier>,
-    ) -> Result<Run, RepositoryFault> {
+    ) -> Result<IndexRun, RepositoryFault> {
         let mut frontier = RepositoryFault::unless_damaged(self.frontier_after(previous).await)?.flatten();
         let (mut entries, mut keys, mut frontiers) = (Vec::new(), KeyPage::new(), Frontiers::new());
         for (position, range) in (0..).zip(objects.iter().copied()) {
@@ -96,7 +96,7 @@ impl Repository {
             let mut entry = IndexEntry::of(range, &object);
             for record in &object.batches {
                 let found = SearchKey::of_batch(record)
-                    .map_err(|_malformed| RepositoryFault::ObjectDamaged(log::name(range)))?;
+                    .map_err(|_malformed| RepositoryFault::ObjectCorrupt(log::name(range)))?;
                 keys.extend(found.iter().map(|(key, _)| (key.hash(), position)));
             }
             let before = match frontier.take().filter(|frontier| frontier.size() == entry.size_before) {
@@ -116,7 +116,7 @@ impl Repository {
         }
         keys.sort_unstable();
         keys.dedup();
-        let run = Run {
+        let run = IndexRun {
             first,
             last,
             size_after: entries.last().map_or(0, |entry| entry.size_after),
@@ -134,7 +134,7 @@ impl Repository {
         self.put(&run.path(), canonical_bytes(&entries)).await.map(|()| run)
     }
 
-    async fn frontier_after(&self, run: Option<&Run>) -> Result<Option<MerkleFrontier>, RepositoryFault> {
+    async fn frontier_after(&self, run: Option<&IndexRun>) -> Result<Option<MerkleFrontier>, RepositoryFault> {
         let Some(run) = run else { return Ok(None) };
         let entries: Vec<IndexEntry> = self.decoded(&run.path()).await?;
         let Some(tree) = entries.last().and_then(|entry| entry.tree) else { return Ok(None) };
@@ -142,8 +142,8 @@ impl Repository {
     }
 
     /// Merges consecutive runs into one, holding about one page of each input in memory.
-    async fn merge(&self, runs: &[Run]) -> Result<Run, RepositoryFault> {
-        let merged = Run {
+    async fn merge(&self, runs: &[IndexRun]) -> Result<IndexRun, RepositoryFault> {
+        let merged = IndexRun {
             first: runs[0].first,
             attested_from: runs.iter().map(|run| run.attested_from).fold(u64::MAX, u64::min),
             level: runs[0].level + 1,
@@ -173,12 +173,12 @@ impl Repository {
     }
 }
 
-fn can_merge(runs: &[Run]) -> bool {
+fn can_merge(runs: &[IndexRun]) -> bool {
     runs[0].level < LEVEL_MAX
         && runs.windows(2).all(|pair| pair[0].level == pair[1].level && pair[0].last + 1 == pair[1].first)
         && runs.iter().map(|run| run.keys).sum::<u64>() <= MERGED_KEYS_MAX
 }
 
-fn take_page(sorted: &mut VecDeque<(u64, u32)>, run: &Run, page: u64) -> KeyPage {
+fn take_page(sorted: &mut VecDeque<(u64, u32)>, run: &IndexRun, page: u64) -> KeyPage {
     sorted.drain(..sorted.partition_point(|(hash, _)| run.page_of(*hash) <= Some(page))).collect()
 }

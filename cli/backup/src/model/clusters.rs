@@ -17,9 +17,9 @@ use storage::{FileEntry, Manifest};
 use tokio::time::sleep;
 
 use super::{BackupSimulation, MINUTE, SharedSimulation};
-use crate::source::{BackupNode, ClusterIdentity, NodeReport, Parts, Records};
+use crate::source::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
 
-const NAME: &str = "venue";
+const LEDGER_NAME: &str = "venue";
 
 /// The cluster that sent a batch or a snapshot, and whether it had an incarnation then.
 pub(super) type Sender = (u8, bool);
@@ -47,7 +47,7 @@ fn padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
 
 impl ModelCluster {
     pub(super) fn new(number: u8, has_incarnation: bool) -> Self {
-        let first = Head { cluster: ClusterId::of_name(NAME), ..padded(Vec::new()) };
+        let first = Head { cluster: ClusterId::of_name(LEDGER_NAME), ..padded(Vec::new()) };
         Self { number, has_incarnation, heads: vec![first], earliest_batch: 1 }
     }
 
@@ -82,7 +82,7 @@ impl ModelCluster {
         };
         let position = Applied { last: EntryId { term: 1, node: 1, index: head.batch }, membership: Bytes::new() };
         let begin = wire::BackupBegin {
-            cluster: NAME.to_owned(),
+            cluster: LEDGER_NAME.to_owned(),
             node: 1,
             role: serde_json::json!(self.sender()).to_string(),
             head: canonical_bytes(&head).into(),
@@ -169,7 +169,7 @@ impl BackupNode for ModelNode {
         })
     }
 
-    async fn records(&self, from_batch: u64) -> Result<Records, Problem> {
+    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
         self.ask(|cluster| {
             if from_batch < cluster.earliest_batch {
                 return Err(Problem::new(ProblemKind::PositionUnavailable, "pruned"));
@@ -204,7 +204,7 @@ impl BackupNode for ModelNode {
         self.ask(|_| Ok(0))
     }
 
-    async fn snapshot(&self, _: wire::BackupRequest) -> Result<Parts, Problem> {
+    async fn snapshot(&self, _: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let parts = self.ask(|cluster| Ok(cluster.snapshot()))?;
         let mut simulation = self.shared.get();
         // Restore at the worst time: the snapshot comes from the old cluster, and the new cluster starts exactly where

@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep};
 use super::clusters::Sender;
 use super::{BackupSimulation, MINUTE, SharedSimulation};
 use crate::log::LogObject;
-use crate::protection::Seal;
-use crate::repository::DESCRIPTION;
-use crate::store::{Objects, Request};
+use crate::protection::ObjectProtection;
+use crate::repository::DESCRIPTION_FILE;
+use crate::store::{ObjectStorage, StorageFuture};
 use crate::{Repository, RepositoryFault};
 
 const LATENCY: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rights {
+pub(super) enum AccessRights {
     Writer,
     Reader,
     ReadOnly,
@@ -57,7 +57,7 @@ pub(super) struct ModelStorage {
 impl ModelStorage {
     pub(super) fn new() -> Self {
         Self {
-            objects: BTreeMap::from([(DESCRIPTION.to_owned(), (Bytes::new(), 0))]),
+            objects: BTreeMap::from([(DESCRIPTION_FILE.to_owned(), (Bytes::new(), 0))]),
             processes: Vec::new(),
             flaky_until: Instant::now(),
             outage_until: Instant::now(),
@@ -110,7 +110,7 @@ impl BackupSimulation {
 
     fn stored(&mut self, process: usize, name: &str, object: &Bytes) {
         self.changed(process, name);
-        let content = Seal::Checksum.open(name, object.to_vec()).unwrap();
+        let content = ObjectProtection::Checksum.open(name, object.to_vec()).unwrap();
         if name.starts_with("writers/") {
             self.claimed(process);
         } else if name.starts_with("snapshots/") {
@@ -150,10 +150,10 @@ pub(super) struct ModelProcess(ModelConnection);
 struct ModelConnection {
     shared: SharedSimulation,
     process: usize,
-    rights: Rights,
+    rights: AccessRights,
 }
 
-pub(super) fn start_process(shared: &SharedSimulation, rights: Rights) -> ModelProcess {
+pub(super) fn start_process(shared: &SharedSimulation, rights: AccessRights) -> ModelProcess {
     let processes = &mut shared.get().storage.processes;
     processes.push(ProcessState::default());
     ModelProcess(ModelConnection { shared: shared.clone(), process: processes.len() - 1, rights })
@@ -161,7 +161,7 @@ pub(super) fn start_process(shared: &SharedSimulation, rights: Rights) -> ModelP
 
 impl ModelProcess {
     pub(super) fn repository(&self) -> Repository {
-        Repository::new(Arc::new(self.0.clone()), Seal::Checksum)
+        Repository::new(Arc::new(self.0.clone()), ObjectProtection::Checksum)
     }
 
     pub(super) fn has_no_recent_failure(&self) -> bool {
@@ -178,39 +178,39 @@ impl Drop for ModelProcess {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum RequestFate {
-    Answered,
+enum RequestOutcome {
+    Succeeded,
     Refused,
     RequestLost,
-    AnswerLost,
+    ResponseLost,
 }
 
 impl ModelConnection {
     async fn request<T>(&self, effect: impl FnOnce(&mut BackupSimulation) -> T) -> Result<T, RepositoryFault> {
-        if self.rights == Rights::Checker {
+        if self.rights == AccessRights::Checker {
             return Ok(effect(&mut self.shared.get()));
         }
         sleep(LATENCY).await;
         let fate = self.fate();
-        let answer =
-            matches!(fate, RequestFate::Answered | RequestFate::AnswerLost).then(|| effect(&mut self.shared.get()));
-        if matches!(fate, RequestFate::RequestLost | RequestFate::AnswerLost) {
+        let answer = matches!(fate, RequestOutcome::Succeeded | RequestOutcome::ResponseLost)
+            .then(|| effect(&mut self.shared.get()));
+        if matches!(fate, RequestOutcome::RequestLost | RequestOutcome::ResponseLost) {
             sleep(TIMEOUT).await;
         }
         answer
-            .filter(|_| fate == RequestFate::Answered)
+            .filter(|_| fate == RequestOutcome::Succeeded)
             .ok_or_else(|| RepositoryFault::StoreUnavailable("injected".to_owned()))
     }
 
-    fn fate(&self) -> RequestFate {
+    fn fate(&self) -> RequestOutcome {
         let (mut simulation, now) = (self.shared.get(), Instant::now());
         let storage = &simulation.storage;
         let fate = if now < storage.outage_until || Some(now) < storage.processes[self.process].cut_off_until {
-            simulation.choose(&[RequestFate::Refused, RequestFate::RequestLost])
+            simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost])
         } else if now < storage.flaky_until && simulation.draw(3) == 0 {
-            simulation.choose(&[RequestFate::Refused, RequestFate::RequestLost, RequestFate::AnswerLost])
+            simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost, RequestOutcome::ResponseLost])
         } else {
-            return RequestFate::Answered;
+            return RequestOutcome::Succeeded;
         };
         simulation.storage.processes[self.process].last_failure = Some(now);
         simulation.count("requests failed");
@@ -218,23 +218,23 @@ impl ModelConnection {
     }
 
     async fn change(&self, effect: impl FnOnce(&mut BackupSimulation)) -> Result<(), RepositoryFault> {
-        if matches!(self.rights, Rights::ReadOnly | Rights::Checker) {
+        if matches!(self.rights, AccessRights::ReadOnly | AccessRights::Checker) {
             return Err(RepositoryFault::StoreFailed("access denied".to_owned()));
         }
         self.request(effect).await
     }
 }
 
-impl Objects for ModelConnection {
-    fn fetch<'a>(&'a self, name: &'a str) -> Request<'a, Option<Vec<u8>>> {
+impl ObjectStorage for ModelConnection {
+    fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>> {
         self.request(move |simulation| simulation.storage.objects.get(name).map(|(object, _)| object.to_vec())).boxed()
     }
 
-    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> Request<'a, ()> {
+    fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()> {
         self.change(move |simulation| simulation.stored(self.process, name, &content)).boxed()
     }
 
-    fn listing<'a>(&'a self, folder: &'a str) -> Request<'a, Vec<ObjectMeta>> {
+    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
         let list = move |simulation: &mut BackupSimulation| {
             let described = |name: &String| {
                 let (object, written_ms) = &simulation.storage.objects[name];
@@ -251,7 +251,7 @@ impl Objects for ModelConnection {
         self.request(list).boxed()
     }
 
-    fn remove<'a>(&'a self, names: &'a [String]) -> Request<'a, ()> {
+    fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         let remove = move |simulation: &mut BackupSimulation| {
             for name in names {
                 simulation.changed(self.process, name);

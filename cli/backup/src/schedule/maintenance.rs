@@ -17,7 +17,7 @@ use crate::log::{LogEnd, batches_of};
 use crate::source::{BackupNode, NodeReport};
 
 /// The number of log intervals between two maintenance rounds.
-const LOG_INTERVALS: u32 = 3;
+const LOG_INTERVALS_PER_ROUND: u32 = 3;
 /// The minimum ratio of the pause between maintenance rounds to the time spent listing the log, or spent in a failed
 /// round. Every round lists the whole log.
 const PAUSE_FACTOR: u32 = 10;
@@ -34,7 +34,7 @@ impl<N: BackupNode> BackupJob<N> {
                 Ok(listing_time) => listing_time,
                 Err(fault) => self.count_failure("archive", fault).map(|()| started.elapsed().min(FAILURE_COST_MAX))?,
             };
-            let pause = self.plan.log_interval.saturating_mul(LOG_INTERVALS).max(cost * PAUSE_FACTOR);
+            let pause = self.plan.log_interval.saturating_mul(LOG_INTERVALS_PER_ROUND).max(cost * PAUSE_FACTOR);
             let _due_or_needed = timeout(pause, self.maintenance_due.notified()).await;
         }
     }

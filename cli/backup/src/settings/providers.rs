@@ -17,8 +17,8 @@ use crate::resolver::Connector;
 
 /// The variables that name a CA certificate file. The TLS library reads `SSL_CERT_FILE` only from the environment, so a
 /// value from a settings file is applied here.
-const CA_FILES: [&str; 2] = ["AWS_CA_BUNDLE", "SSL_CERT_FILE"];
-const KEY_FILES: [&str; 4] =
+const CA_FILE_VARIABLES: [&str; 2] = ["AWS_CA_BUNDLE", "SSL_CERT_FILE"];
+const KEY_FILE_VARIABLES: [&str; 4] =
     ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH", "SERVICE_ACCOUNT"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl<'a> Bucket<'a> {
         let has_any = |names: &[&'static str]| settings.first_of(names).is_some();
         match self.provider {
             Provider::S3 => has_any(&["AWS_SECRET_ACCESS_KEY"]),
-            Provider::Google => has_any(&KEY_FILES) || has_any(&["GOOGLE_SERVICE_ACCOUNT_KEY"]),
+            Provider::Google => has_any(&KEY_FILE_VARIABLES) || has_any(&["GOOGLE_SERVICE_ACCOUNT_KEY"]),
             Provider::Azure => {
                 has_any(&["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_SAS_TOKEN"])
             }
@@ -105,7 +105,7 @@ impl<'a> Bucket<'a> {
     /// needs them.
     pub(super) fn check(&self, settings: &StorageSettings) -> Result<(), StorageSettingsFault> {
         let mut local = settings.clone();
-        let names_file = |name: &str| CA_FILES.contains(&name) || KEY_FILES.contains(&name);
+        let names_file = |name: &str| CA_FILE_VARIABLES.contains(&name) || KEY_FILE_VARIABLES.contains(&name);
         local.0.retain(|name, value| !names_file(name) || Path::new(value).exists());
         local.0.insert(format!("{}DISABLE_SYSTEM_CERTIFICATES", self.provider.prefix()), "true".to_owned());
         if self.provider == Provider::Google && !self.has_credentials(&local) {
@@ -199,7 +199,7 @@ fn s3_builder(settings: &StorageSettings) -> AmazonS3Builder {
 }
 
 fn authorities(settings: &StorageSettings) -> Result<Vec<Certificate>, StorageSettingsFault> {
-    let Some((name, path)) = settings.first_of(&CA_FILES) else { return Ok(Vec::new()) };
+    let Some((name, path)) = settings.first_of(&CA_FILE_VARIABLES) else { return Ok(Vec::new()) };
     let refusal = |why: &str| {
         StorageSettingsFault(format!("{name} names {path}, which {why}: specify the CA's certificate in PEM format"))
     };

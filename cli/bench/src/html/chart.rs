@@ -8,9 +8,9 @@ use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
 /// The width and height of a chart in SVG units. HTML pages scale the chart to their width.
-const SIZE: (u32, u32) = (560, 270);
+const CHART_SIZE: (u32, u32) = (560, 270);
 /// The font size in SVG units. The backend draws text slightly smaller.
-const FONT: u32 = 15;
+const FONT_SIZE: u32 = 15;
 /// Lines with at most this many points show each of them as a dot.
 const DOTS_MAX: usize = 12;
 /// Colours that people with any kind of colour vision can tell apart (Okabe and Ito, 2008), in the order of their use.
@@ -23,9 +23,9 @@ const COLORS: [RGBColor; 7] = [
     RGBColor(86, 180, 233),
     RGBColor(60, 60, 60),
 ];
-const TEXT: RGBColor = RGBColor(66, 74, 83);
-const GRID: RGBColor = RGBColor(226, 229, 232);
-const GRID_FINE: RGBColor = RGBColor(243, 244, 246);
+const TEXT_COLOR: RGBColor = RGBColor(66, 74, 83);
+const GRID_COLOR: RGBColor = RGBColor(226, 229, 232);
+const MINOR_GRID_COLOR: RGBColor = RGBColor(243, 244, 246);
 
 /// An error of the drawing backend. It does not occur when drawing into memory.
 type DrawFault = DrawingAreaErrorKind<std::io::Error>;
@@ -104,7 +104,7 @@ impl Chart {
     /// The chart as SVG.
     pub(super) fn to_svg(&self) -> String {
         let mut text = String::new();
-        self.draw(&SVGBackend::with_string(&mut text, SIZE).into_drawing_area())
+        self.draw(&SVGBackend::with_string(&mut text, CHART_SIZE).into_drawing_area())
             .expect("drawing into memory cannot fail");
         text
     }
@@ -136,14 +136,14 @@ impl Chart {
     where
         Y: Ranged<ValueType = f64> + ValueFormatter<f64>,
     {
-        let font = ("sans-serif", FONT).into_font().color(&TEXT);
+        let font = ("sans-serif", FONT_SIZE).into_font().color(&TEXT_COLOR);
         context
             .configure_mesh()
             .disable_x_mesh()
             .y_max_light_lines(if self.logarithmic { 8 } else { 1 })
-            .bold_line_style(GRID)
-            .light_line_style(GRID_FINE)
-            .axis_style(TEXT.mix(0.5))
+            .bold_line_style(GRID_COLOR)
+            .light_line_style(MINOR_GRID_COLOR)
+            .axis_style(TEXT_COLOR.mix(0.5))
             .label_style(font.clone())
             .axis_desc_style(font)
             .x_labels(8)

@@ -4,7 +4,7 @@ use super::Page;
 use super::chart::{Chart, ChartLine};
 use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetrics, number};
 
-const TIME: &str = "time since measurement began, s";
+const TIME_AXIS_LABEL: &str = "time since measurement began, s";
 const MEBIBYTE: f64 = 1_048_576.0;
 
 /// Renders the report of a benchmark run as an HTML page.
@@ -100,28 +100,29 @@ fn charts(report: &Report) -> [Chart; 5] {
         let line = timeline(name, &|metrics| number(count(metrics)));
         any.then_some(line)
     };
-    let throughput = Chart::new("Throughput", TIME, "per second")
+    let throughput = Chart::new("Throughput", TIME_AXIS_LABEL, "per second")
         .lines(counted("settlements committed", &|metrics| metrics.settlements))
         .lines(counted("transactions committed", &|metrics| metrics.transactions))
         .lines(counted("settlements offered", &|metrics| metrics.offered))
         .lines(counted("settlements pushed back", &|metrics| metrics.pushed_back))
         .lines(counted("transactions refused", &|metrics| metrics.refused));
-    let settlements = Chart::new("Settlement latency", TIME, "ms")
+    let settlements = Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms")
         .logarithmic()
         .line(timeline("p50", &|metrics| metrics.settlement_latency_ms.p50))
         .line(timeline("p99", &|metrics| metrics.settlement_latency_ms.p99))
         .line(timeline("longest", &|metrics| metrics.settlement_latency_ms.max));
-    let transactions = Chart::new("Transaction latency", TIME, "ms")
+    let transactions = Chart::new("Transaction latency", TIME_AXIS_LABEL, "ms")
         .logarithmic()
         .line(timeline("p50", &|metrics| metrics.transaction_latency_ms.p50))
         .line(timeline("p99", &|metrics| metrics.transaction_latency_ms.p99))
         .line(timeline("longest", &|metrics| metrics.transaction_latency_ms.max));
-    let cpu = Chart::new("CPU by process", TIME, "busy cores").lines(report.processes.iter().map(cpu_line));
+    let cpu = Chart::new("CPU by process", TIME_AXIS_LABEL, "busy cores").lines(report.processes.iter().map(cpu_line));
     let memory = |process: &ProcessMetrics| {
         let point = |sample: &ProcessSample| (sample.seconds, mebibytes(sample.rss_bytes));
         ChartLine::new(process.name.clone(), process.samples.iter().map(point).collect())
     };
-    let memory = Chart::new("Resident memory by process", TIME, "MiB").lines(report.processes.iter().map(memory));
+    let memory =
+        Chart::new("Resident memory by process", TIME_AXIS_LABEL, "MiB").lines(report.processes.iter().map(memory));
     [throughput, settlements, transactions, cpu, memory]
 }
 

@@ -6,32 +6,32 @@ use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-use super::trade_context::{Pair, TradeContext};
-use super::{TradeFault, Traded};
+use super::trade_context::{TradeContext, TradingPair};
+use super::{TradeFault, TradingSummary};
 use crate::meter::Meter;
-use crate::pool::Pool;
+use crate::pool::WorkerPool;
 use crate::schedule::Schedule;
 
 /// How long an arrival waits for an idle pair before it counts as pushed back. Clients that wait longer than a second would
 /// not call the ledger available.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+const ARRIVAL_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A pair and its context. They stay together, so that one connection carries all settlements of the pair.
 struct AssignedPair {
-    pair: Pair,
+    pair: TradingPair,
     trade_context: Arc<TradeContext>,
 }
 
-type Finished = (AssignedPair, Instant, Result<(), TradeFault>);
+type FinishedSettlement = (AssignedPair, Instant, Result<(), TradeFault>);
 
 /// Runs until every settlement scheduled before `begin + duration` has finished or was pushed back.
 pub(super) async fn run(
-    pairs: Vec<Pair>,
+    pairs: Vec<TradingPair>,
     trade_contexts: &[Arc<TradeContext>],
     schedule: Schedule,
     begin: Instant,
     length: Duration,
-    traded: &mut Traded,
+    traded: &mut TradingSummary,
 ) {
     let Some(first) = trade_contexts.first() else { return };
     let assigned = pairs
@@ -39,13 +39,13 @@ pub(super) async fn run(
         .zip(trade_contexts.iter().cycle())
         .map(|(pair, trade_context)| AssignedPair { pair, trade_context: Arc::clone(trade_context) });
     let settlements = u64::try_from(first.settlements).unwrap_or(u64::MAX);
-    let pool = Pool::new(assigned, WAIT_MAX);
+    let pool = WorkerPool::new(assigned, ARRIVAL_WAIT_MAX);
     let mut dispatcher =
         Dispatcher { pool, running: JoinSet::new(), meter: Arc::clone(&first.meter), settlements, traded };
     let arrivals = schedule.arrivals_before(length);
     let mut arrived = 0;
     while arrived < arrivals || !dispatcher.running.is_empty() || dispatcher.pool.has_waiting() {
-        let next = if arrived < arrivals { begin + schedule.due(arrived) } else { Instant::now() + WAIT_MAX };
+        let next = if arrived < arrivals { begin + schedule.due(arrived) } else { Instant::now() + ARRIVAL_WAIT_MAX };
         tokio::select! {
             // cancelling loses nothing: a finished task stays in the set until it is taken
             Some(finished) = dispatcher.running.join_next() => dispatcher.on_finished(finished),
@@ -64,12 +64,12 @@ pub(super) async fn run(
 
 /// Assigns scheduled arrivals to idle pairs, and tracks the running settlements.
 struct Dispatcher<'a> {
-    pool: Pool<AssignedPair>,
-    running: JoinSet<Finished>,
+    pool: WorkerPool<AssignedPair>,
+    running: JoinSet<FinishedSettlement>,
     meter: Arc<Meter>,
     /// Settlements per arrival.
     settlements: u64,
-    traded: &'a mut Traded,
+    traded: &'a mut TradingSummary,
 }
 
 impl Dispatcher<'_> {
@@ -94,7 +94,7 @@ impl Dispatcher<'_> {
 
     /// Handles a finished settlement. The pair returns to the pool after a success or a refusal, and is retired after
     /// any other failure.
-    fn on_finished(&mut self, finished: Result<Finished, JoinError>) {
+    fn on_finished(&mut self, finished: Result<FinishedSettlement, JoinError>) {
         match finished {
             Ok((assigned, _, Ok(()))) => self.pool.release(assigned),
             Ok((assigned, due, Err(TradeFault::Refused(_)))) => {

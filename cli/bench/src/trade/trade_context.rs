@@ -9,13 +9,13 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Leg, Quantity, Terms, TransactionId};
 use tokio::time::{Duration, Instant, sleep};
 
-use super::{Steps, TradeFault, TradeOptions};
+use super::{SettlementSteps, TradeFault, TradeOptions};
 use crate::meter::Meter;
 use crate::party::{allocations, positions_of};
 use crate::signers::PartyKeys;
 
 /// How long allocations are valid, in milliseconds.
-const ALLOCATION_MS: u64 = 600_000;
+const ALLOCATION_VALIDITY_MS: u64 = 600_000;
 /// How long to retry a transaction that no node accepts, if giving up would leave a settlement half done.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to keep resolving an unknown outcome. This exceeds a transaction's validity period, after which the outcome
@@ -24,7 +24,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Two parties that settle with each other, one settlement after another.
 #[derive(Debug)]
-pub(super) struct Pair {
+pub(super) struct TradingPair {
     pub(super) sides: [TradeSide; 2],
     pub(super) acknowledged: Vec<TransactionId>,
     rounds: usize,
@@ -37,7 +37,7 @@ pub(super) struct TradeSide {
     pub(super) positions: [Vec<LiveOutput>; 2],
 }
 
-impl Pair {
+impl TradingPair {
     pub(super) fn new(options: &TradeOptions, number: usize) -> Self {
         let name = |side: usize| match side {
             0 if options.hot => "hot".to_owned(),
@@ -80,7 +80,7 @@ pub(super) struct TradeContext {
     pub(super) submitter: Submitter,
     pub(super) meter: Arc<Meter>,
     pub(super) assets: [AssetType; 2],
-    pub(super) steps: Steps,
+    pub(super) steps: SettlementSteps,
     pub(super) settlements: usize,
     /// How many transactions still have an unknown outcome.
     pub(super) unknown: Arc<AtomicU64>,
@@ -92,7 +92,7 @@ impl TradeContext {
     /// the pair unchanged.
     pub(super) async fn settle_once(
         &self,
-        pair: &mut Pair,
+        pair: &mut TradingPair,
         since: Instant,
         retry_timeout: Duration,
     ) -> Result<(), TradeFault> {
@@ -103,7 +103,7 @@ impl TradeContext {
         let terms: Vec<Terms> = (0..self.settlements).map(|_| self.terms(proposer, acceptor, offered, asked)).collect();
 
         let outputs = match self.steps {
-            Steps::One => {
+            SettlementSteps::One => {
                 let mut builder = self.client.begin().await?;
                 builder.spend_all(&proposer.positions[offered]).spend_all(&acceptor.positions[asked]);
                 for terms in &terms {
@@ -114,7 +114,7 @@ impl TradeContext {
                 proposer.positions[offered] = self.positions(&outputs, proposer, offered).collect();
                 outputs
             }
-            Steps::Two => {
+            SettlementSteps::Two => {
                 let proposal = self.proposal(&terms, proposer, offered).await?;
                 let locked = self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged).await?;
                 proposer.positions[offered] = self.positions(&locked, proposer, offered).collect();
@@ -138,9 +138,14 @@ impl TradeContext {
         Ok(())
     }
 
-    async fn proposal(&self, terms: &[Terms], proposer: &TradeSide, offered: usize) -> Result<Signed, TradeFault> {
+    async fn proposal(
+        &self,
+        terms: &[Terms],
+        proposer: &TradeSide,
+        offered: usize,
+    ) -> Result<TransactionWithOutputs, TradeFault> {
         let mut builder = self.client.begin().await?;
-        let expires_at = self.client.now().plus_millis(ALLOCATION_MS);
+        let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY_MS);
         builder.spend_all(&proposer.positions[offered]);
         for terms in terms {
             builder.propose(terms, 0, expires_at);
@@ -173,7 +178,7 @@ impl TradeContext {
     async fn commit(
         &self,
         what: &'static str,
-        (transaction, mut outputs): Signed,
+        (transaction, mut outputs): TransactionWithOutputs,
         retry_timeout: Duration,
         acknowledged: &mut Vec<TransactionId>,
     ) -> Result<Vec<LiveOutput>, TradeFault> {
@@ -212,9 +217,9 @@ impl TradeContext {
 }
 
 /// A signed transaction, and the outputs that it creates if it commits.
-type Signed = (SignedTransaction, Vec<LiveOutput>);
+type TransactionWithOutputs = (SignedTransaction, Vec<LiveOutput>);
 
-fn signed(builder: &TransactionBuilder, keys: &[&PartyKeys]) -> Result<Signed, TradeFault> {
+fn signed(builder: &TransactionBuilder, keys: &[&PartyKeys]) -> Result<TransactionWithOutputs, TradeFault> {
     let prepared = keys.iter().try_fold(builder.prepare()?, |prepared, key| key.sign(prepared))?;
     let outputs = prepared.outputs();
     Ok((prepared.finish()?, outputs))

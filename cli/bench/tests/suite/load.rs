@@ -10,34 +10,39 @@ use bench::preload::preload;
 use bench::report::Report;
 use bench::schedule::Schedule;
 use bench::signers::Algorithm;
-use bench::trade::{Market, Steps, TradeOptions, Traded};
+use bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
 use client::Client;
 use client::testkit::LocalLedger;
 use tokio::time::Instant;
 
-const LENGTH: Duration = Duration::from_secs(4);
+const RUN_DURATION: Duration = Duration::from_secs(4);
 
-async fn open_market(client: &Client, steps: Steps, hot: bool) -> Market {
+async fn open_market(client: &Client, steps: SettlementSteps, hot: bool) -> Market {
     let options = TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, policies: None, run: 1 };
     Market::open(client, options).await.unwrap()
 }
 
 /// Offers 50 settlements per second, two in each arrival.
-async fn offer(market: Market, client: &Client) -> (Traded, Report) {
+async fn offer(market: Market, client: &Client) -> (TradingSummary, Report) {
     let meter = Arc::new(Meter::default());
     let begin = Instant::now();
-    meter.measure(begin, LENGTH);
+    meter.measure(begin, RUN_DURATION);
     let schedule = Schedule::new(50, 2).unwrap();
     let connections = [client.clone(), client.clone()];
-    let traded = market.trade_at(&connections, Arc::clone(&meter), schedule, begin, LENGTH).await;
+    let traded = market.trade_at(&connections, Arc::clone(&meter), schedule, begin, RUN_DURATION).await;
     let mut report = Report::default();
-    meter.fill(&mut report, LENGTH.as_secs_f64());
+    meter.fill(&mut report, RUN_DURATION.as_secs_f64());
     (traded, report)
 }
 
 #[tokio::test(start_paused = true)]
 async fn offered_settlements_commit_and_pass_the_audit() {
-    for (steps, hot) in [(Steps::One, false), (Steps::One, true), (Steps::Two, false), (Steps::Two, true)] {
+    for (steps, hot) in [
+        (SettlementSteps::One, false),
+        (SettlementSteps::One, true),
+        (SettlementSteps::Two, false),
+        (SettlementSteps::Two, true),
+    ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
         let (traded, mut report) = offer(open_market(&client, steps, hot).await, &client).await;
@@ -45,7 +50,7 @@ async fn offered_settlements_commit_and_pass_the_audit() {
         let offered = report.offered.unwrap();
         assert_eq!((offered.settlements, offered.pushed_back), (200, 0));
         assert_eq!(u64::try_from(traded.acknowledged.len()).unwrap(), ledger.size());
-        let transactions = if steps == Steps::One { 100 } else { 200 };
+        let transactions = if steps == SettlementSteps::One { 100 } else { 200 };
         assert_eq!(ledger.size(), 2 + transactions, "two issues, and two settlements in each transaction");
         let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
@@ -55,9 +60,10 @@ async fn offered_settlements_commit_and_pass_the_audit() {
 
 #[tokio::test(start_paused = true)]
 async fn parties_with_policies_settle_with_either_algorithm() {
-    for (algorithm, steps, hot, size) in
-        [(Algorithm::Ed25519, Steps::Two, false, 6 + 2 + 200), (Algorithm::P256, Steps::One, true, 4 + 2 + 100)]
-    {
+    for (algorithm, steps, hot, size) in [
+        (Algorithm::Ed25519, SettlementSteps::Two, false, 6 + 2 + 200),
+        (Algorithm::P256, SettlementSteps::One, true, 4 + 2 + 100),
+    ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
         let options =
@@ -75,7 +81,7 @@ async fn settlements_that_cannot_start_count_as_pushed_back() {
     let ledger = LocalLedger::new("load");
     let node = ledger.node();
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
-    let market = open_market(&client, Steps::Two, false).await;
+    let market = open_market(&client, SettlementSteps::Two, false).await;
     node.stop();
     let (traded, report) = offer(market, &client).await;
     let offered = report.offered.unwrap();

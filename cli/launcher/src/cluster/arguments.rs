@@ -27,7 +27,7 @@ impl LocalCluster {
         let ports = match usual.filter(|usual| self.ports.try_reserve(usual)) {
             Some(usual) => {
                 // reserved early, so that the default endpoints and the default web UI lead to the same ledger
-                self.ports.try_reserve(&[super::desk::USUAL_PORT]);
+                self.ports.try_reserve(&[super::desk::DEFAULT_PORT]);
                 usual
             }
             None => {

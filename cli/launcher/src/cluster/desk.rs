@@ -12,7 +12,7 @@ use crate::process::spawn;
 
 /// The default port of the local desk. It is one above the port of `seriatim desk`, so that both can run. The port is
 /// fixed because a browser stores keys per address.
-pub(super) const USUAL_PORT: u16 = 7_801;
+pub(super) const DEFAULT_PORT: u16 = 7_801;
 
 /// A desk that runs with a local cluster.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ impl LocalCluster {
     /// # Errors
     /// If the desk's files cannot be written, or the desk does not start.
     pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalFault> {
-        let port = if self.ports.try_reserve(&[USUAL_PORT]) { USUAL_PORT } else { self.ports.reserve_any()? };
+        let port = if self.ports.try_reserve(&[DEFAULT_PORT]) { DEFAULT_PORT } else { self.ports.reserve_any()? };
         let http = format!("127.0.0.1:{port}");
         let data = self.desk_directory();
         let token_file = data.join("admin.token");

@@ -17,14 +17,14 @@ use crate::status::connect_admin;
 
 /// The required number of governor signatures per change, and of validator certificates per bundle. Two is the minimum
 /// at which no single key suffices.
-const REQUIRED: u16 = 2;
+const REQUIRED_SIGNATURES: u16 = 2;
 
 impl LocalCluster {
     /// The paths of the governors' key files. The files exist only after [`Self::enable_governance`] has run in this
     /// directory.
     #[must_use]
     pub fn governor_key_files(&self) -> Vec<PathBuf> {
-        (1..=REQUIRED).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
+        (1..=REQUIRED_SIGNATURES).map(|number| self.directory.join(format!("governor-{number}.key"))).collect()
     }
 
     /// Appoints two governors, and requires two certificates. A ledger that has governors stays as it is.
@@ -62,8 +62,8 @@ impl LocalCluster {
             return Ok(());
         }
         let mut change = GovernedChange::prepare(&status, client.now());
-        change.after.governors = Quorum::new(REQUIRED, keys.iter().map(Key::party));
-        change.after.validators.required = change.after.validators.required.max(REQUIRED);
+        change.after.governors = Quorum::new(REQUIRED_SIGNATURES, keys.iter().map(Key::party));
+        change.after.validators.required = change.after.validators.required.max(REQUIRED_SIGNATURES);
         let mut signed = change.unsigned();
         keys.iter().for_each(|key| signed.sign(key.signing_key()));
         let (access, address) = (self.access(), self.endpoints().into_iter().next().unwrap_or_default());

@@ -19,11 +19,11 @@ mod tests;
 
 use proto::{Problem, ProblemKind};
 
-pub(in crate::cli) use appointment::{Appointment, appoint};
+pub(in crate::cli) use appointment::{AppointmentStatus, appoint};
 pub(super) use edit::SettingsEdit;
 pub(in crate::cli) use nodes::certifiers;
 pub(super) use nodes::{certificate_warning, check_required_certificates};
-pub(super) use prepare::{Preparation, prepare};
+pub(super) use prepare::{PrepareOptions, prepare};
 pub(super) use sign::{SignArguments, show, sign};
 pub(super) use status::governance_report;
 pub(in crate::cli) use status::member_steps;

@@ -14,7 +14,7 @@ use crate::cli::http::{ServerTrust, send};
 use crate::cli::text::{CommandOutput, columns};
 
 /// A process that does not respond within this time is listed as unreachable.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Show or change the log level of running processes. A change lasts until the process restarts
 ///
@@ -36,7 +36,7 @@ pub(super) async fn run(endpoints: &Endpoints, arguments: LogLevelArguments) -> 
     }
     let identity =
         endpoints.tls.identity().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
-    let trust = identity.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let trust = identity.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let levels = join_all(processes.iter().map(|(_, address)| ask(trust, address, arguments.level.as_deref()))).await;
     if let Some(Err(problem)) = levels.first().filter(|_| levels.iter().all(Result::is_err)) {
         return Err(problem.clone());
@@ -58,7 +58,7 @@ async fn ask(trust: ServerTrust<'_>, address: &str, level: Option<&str>) -> Resu
         let request = Request::builder().method(level.map_or(Method::GET, |_| Method::PUT)).uri("/log-level");
         let request = request.body(level.unwrap_or_default().to_owned().into())?;
         let host = address.split_once("://").map_or(address, |(_, host)| host);
-        let (_, body) = timeout_excluding_lookup(host, ANSWER_TIMEOUT, send(trust, host, request)).await??;
+        let (_, body) = timeout_excluding_lookup(host, RESPONSE_TIMEOUT, send(trust, host, request)).await??;
         Ok(serde_json::from_slice::<Value>(&body)?)
     };
     let body = exchange.await.map_err(|fault| Problem::new(ProblemKind::Unreachable, format!("{fault:#}")))?;

@@ -17,9 +17,9 @@ use crate::cli::text::{CommandOutput, columns, size};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may be unreachable during a scrub, for example while it restarts its replica.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const UNREACHABLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Time between two progress lines if standard error is not a terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
+const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Verify the checksums of everything that the nodes store, and wait for the result
 ///
@@ -130,7 +130,7 @@ impl ScrubbedCluster<'_> {
             let total = scrubs.iter().map(|scrub| scrub.status.total_bytes).sum();
             bar.set_length(total);
             bar.set_position(scrubs.iter().map(|scrub| scrub.status.scrubbed_bytes).sum());
-            if bar.is_hidden() && printed.elapsed() >= LINE_INTERVAL {
+            if bar.is_hidden() && printed.elapsed() >= PROGRESS_LINE_INTERVAL {
                 printed = Instant::now();
                 eprintln!("{} of {}", size(bar.position()), size(total));
             }
@@ -144,7 +144,7 @@ impl ScrubbedCluster<'_> {
                 (scrub.status, scrub.answered) = (status, Instant::now());
                 scrub.result = scrub.conclusion();
             }
-            Err(problem) if problem.retry() != Retry::Never && scrub.answered.elapsed() < SILENCE_MAX => {}
+            Err(problem) if problem.retry() != Retry::Never && scrub.answered.elapsed() < UNREACHABLE_TIME_MAX => {}
             Err(problem) => scrub.result = Some(ScrubResult::NotChecked(problem)),
         }
     }

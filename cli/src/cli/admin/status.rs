@@ -277,13 +277,13 @@ fn references_text(status: &wire::NodeStatus) -> String {
 
 /// Describes whether, and from which batch, nodes refuse unknown peers and rolled-back disks.
 fn guards_text(status: &wire::NodeStatus) -> String {
-    const GUARDS: &str = "guards against strangers and old disks";
+    const LABEL: &str = "guards against strangers and old disks";
     match status.incarnation_first_batch {
         0 if status.protocol >= u32::from(Protocol::REGISTRY.number()) => {
-            format!("{GUARDS}: in force once there is a leader")
+            format!("{LABEL}: in force once there is a leader")
         }
-        0 => format!("{GUARDS}: NOT in force before protocol {} (`seriatim admin raise-protocol`)", Protocol::REGISTRY),
-        batch => format!("{GUARDS}: in force from batch {batch}, incarnation {}", hex::encode(&status.incarnation)),
+        0 => format!("{LABEL}: NOT in force before protocol {} (`seriatim admin raise-protocol`)", Protocol::REGISTRY),
+        batch => format!("{LABEL}: in force from batch {batch}, incarnation {}", hex::encode(&status.incarnation)),
     }
 }
 

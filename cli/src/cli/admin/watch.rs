@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for statuses that are relayed through another node. It exceeds the time that the node waits for the
 /// other members.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(6);
-const RATES_MAX: usize = 40;
+const RATE_SAMPLES_MAX: usize = 40;
 const EVENTS_MAX: usize = 4;
 
 #[derive(Default)]
@@ -120,7 +120,7 @@ impl ClusterView {
         if let Some((then, size)) = self.size.replace((Instant::now(), head.size.get())) {
             let millis = u64::try_from(then.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
             self.rates.push_back((head.size.get().saturating_sub(size) * 1_000 + millis / 2) / millis);
-            self.rates.drain(..self.rates.len().saturating_sub(RATES_MAX));
+            self.rates.drain(..self.rates.len().saturating_sub(RATE_SAMPLES_MAX));
         }
     }
 

@@ -59,7 +59,7 @@ pub(in crate::cli) struct FindArguments {
 }
 
 /// The transactions that were found, in log order.
-struct Found {
+struct SearchResult {
     /// The id of the settlement that the transactions belong to, if there is exactly one.
     subject: Option<Hash>,
     transactions: Vec<ArchivedTransaction>,
@@ -92,7 +92,7 @@ impl FindArguments {
         Ok(())
     }
 
-    async fn search(&self, archive: &ArchiveReader) -> anyhow::Result<Found> {
+    async fn search(&self, archive: &ArchiveReader) -> anyhow::Result<SearchResult> {
         if let Some(id) = self.id {
             let transactions = archive.find(&SearchKey::Transaction(id)).await?;
             let subjects: BTreeSet<_> =
@@ -103,7 +103,10 @@ impl FindArguments {
                      To show who paid what, use --receipt"
                 );
             }
-            return Ok(Found { subject: subjects.first().copied().filter(|_| subjects.len() == 1), transactions });
+            return Ok(SearchResult {
+                subject: subjects.first().copied().filter(|_| subjects.len() == 1),
+                transactions,
+            });
         }
         let (mut settlements, mut uses) = (BTreeMap::new(), Vec::new());
         for reference in self.reference.iter().flat_map(ReferenceForms::all) {
@@ -126,13 +129,13 @@ impl FindArguments {
             uses.concat()
         );
         let Some(((subject, _), (terms, found))) = settlements.pop_first() else {
-            return Ok(Found { subject: None, transactions: Vec::new() });
+            return Ok(SearchResult { subject: None, transactions: Vec::new() });
         };
         let transactions = match terms {
             Some(terms) => archive.find(&SearchKey::Terms(terms)).await?,
             None => vec![found],
         };
-        Ok(Found { subject: Some(subject), transactions })
+        Ok(SearchResult { subject: Some(subject), transactions })
     }
 
     /// Returns a signed head that includes the transaction. Also returns a client if the head came from the cluster

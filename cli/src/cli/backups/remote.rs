@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::backup::{BackupNode, ClusterIdentity, NodeReport, Parts, Records};
+use ::backup::{BackupNode, BatchRecordStream, ClusterIdentity, NodeReport, SnapshotStream};
 use client::{Access, Client, ConfigurationFault, Consistency, LedgerApi, Numbered};
 use futures::StreamExt;
 use ledger::SignedHead;
@@ -83,7 +83,7 @@ impl BackupNode for RemoteNode {
         timeout_excluding_lookup(&self.address, REPORT_TIMEOUT, report).await.map_err(timed_out)?
     }
 
-    async fn records(&self, from_batch: u64) -> Result<Records, Problem> {
+    async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
         self.client().evidence(from_batch).await
     }
 
@@ -130,7 +130,7 @@ impl BackupNode for RemoteNode {
         Ok(about_it.iter().map(|found| found.number).min().unwrap_or(newest))
     }
 
-    async fn snapshot(&self, request: wire::BackupRequest) -> Result<Parts, Problem> {
+    async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let request = &request;
         let parts = ask_one(&self.access, &self.address, |mut admin: AdminConnection| async move {
             admin.backup(request.clone()).await

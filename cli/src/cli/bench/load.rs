@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ::bench::html::load_page;
-use ::bench::load::{Arrivals, Load};
+use ::bench::load::{Arrivals, LoadOptions};
 use ::bench::schedule::Schedule;
 use ::bench::signers::Algorithm;
-use ::bench::trade::{Steps, TradeOptions};
+use ::bench::trade::{SettlementSteps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
 use client::Access;
@@ -22,7 +22,7 @@ use crate::cli::{fresh_run, output, parsers};
 /// The minimum and maximum default number of pairs in an open loop. Within these bounds, the default covers one second
 /// of arrivals. Fewer pairs would limit the rate when latency is low, and funding more pairs would take longer than the
 /// run.
-const PAIRS: (u32, u32) = (64, 8_192);
+const DEFAULT_PAIR_BOUNDS: (u32, u32) = (64, 8_192);
 
 const EXAMPLES: &str = "\
 Without --endpoints, the load runs on a temporary cluster. At the end, the state is audited against every node's history.
@@ -162,7 +162,7 @@ impl LoadArguments {
         }))
     }
 
-    fn load(&self) -> anyhow::Result<Load> {
+    fn load(&self) -> anyhow::Result<LoadOptions> {
         let arrivals = match self.rate {
             None => Arrivals::ClosedLoop,
             Some(rate) => Arrivals::OpenLoop(
@@ -170,11 +170,11 @@ impl LoadArguments {
                     .context("--rate and --settlements-per-tx must be at least 1")?,
             ),
         };
-        Ok(Load {
+        Ok(LoadOptions {
             arrivals,
             trade: TradeOptions {
                 pairs: usize::try_from(self.pairs())?,
-                steps: if self.one_transaction { Steps::One } else { Steps::Two },
+                steps: if self.one_transaction { SettlementSteps::One } else { SettlementSteps::Two },
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 hot: self.hot,
                 policies: self
@@ -240,5 +240,7 @@ fn cpu_percent(text: &str) -> Result<u16, &'static str> {
 /// The number of pairs that an open loop needs for this rate.
 #[must_use]
 pub fn pairs_for(settlements_per_second: u32, settlements_per_transaction: u16) -> u32 {
-    settlements_per_second.div_ceil(u32::from(settlements_per_transaction)).clamp(PAIRS.0, PAIRS.1)
+    settlements_per_second
+        .div_ceil(u32::from(settlements_per_transaction))
+        .clamp(DEFAULT_PAIR_BOUNDS.0, DEFAULT_PAIR_BOUNDS.1)
 }

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ::bench::audit::{ExpectedState, audit};
-use ::bench::load::{Load, LoadObserver};
+use ::bench::load::{LoadObserver, LoadOptions};
 use ::bench::meter::Meter;
-use ::bench::processes::Watched;
+use ::bench::processes::MonitoredProcess;
 use ::bench::proofs::{AttestationTimes, audit_proofs};
 use ::bench::report::Report;
 use client::Access;
@@ -58,11 +58,18 @@ pub struct RunOptions {
 ///
 /// # Errors
 /// If the cluster does not start, or the load cannot begin.
-pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) -> anyhow::Result<Report> {
+pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOptions) -> anyhow::Result<Report> {
     match target {
         TargetCluster::Running(nodes) => {
-            run_against(nodes, nodes, &[Watched::load_generator()], stages::of_running(nodes).await, load, run_options)
-                .await
+            run_against(
+                nodes,
+                nodes,
+                &[MonitoredProcess::load_generator()],
+                stages::of_running(nodes).await,
+                load,
+                run_options,
+            )
+            .await
         }
         TargetCluster::Temporary { nodes, validators, provers, tls, governors, private, cpu_quota, topology } => {
             let options = LocalOptions {
@@ -85,7 +92,7 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
                 cluster.limit_cpu(*percent)?;
             }
             let mut watched = cluster.watched();
-            watched.push(Watched::load_generator());
+            watched.push(MonitoredProcess::load_generator());
             let arrivals = AttestationTimes::default();
             let client = cluster.client()?;
             let timing = tokio::spawn(arrivals.clone().watch(client.clone()));
@@ -110,9 +117,9 @@ pub async fn run(target: &TargetCluster, load: Load, run_options: RunOptions) ->
 async fn run_against(
     nodes: &Access,
     gateways: &Access,
-    watched: &[Watched],
+    watched: &[MonitoredProcess],
     sources: MetricSources,
-    load: Load,
+    load: LoadOptions,
     run_options: RunOptions,
 ) -> anyhow::Result<Report> {
     let meter = Arc::new(Meter::default());

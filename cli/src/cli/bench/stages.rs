@@ -48,7 +48,7 @@ pub(super) async fn sample(
     begin: Instant,
     length: Duration,
 ) -> Vec<StageSample> {
-    let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let read = |(name, address): (String, String)| async move {
         let (_, body) =
             timeout_excluding_lookup(&address, READ_TIMEOUT, get(trust, &address, "/metrics")).await.ok()?.ok()?;

@@ -18,11 +18,11 @@ use desk_client::DeskClient;
 use plan::{ASSETS, DEPOSITORY, DayPlan, FIRMS};
 
 /// The number of instructions sent in each request.
-const REQUEST_INSTRUCTIONS: usize = 200;
+const INSTRUCTIONS_PER_REQUEST: usize = 200;
 /// The delay between starting to submit the second half of the instructions and killing the desk.
-const KILL_AFTER: Duration = Duration::from_millis(300);
+const DESK_KILL_DELAY: Duration = Duration::from_millis(300);
 /// Settlement is considered finished once the day's totals are unchanged for this long. A netting run takes less time.
-const QUIET: Duration = Duration::from_secs(6);
+const IDLE_PERIOD: Duration = Duration::from_secs(6);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Simulate a settlement day among ten firms with limited liquidity, then serve the web UI
@@ -98,7 +98,7 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     let bar = progress::bar("Submitting both sides of each trade, and killing the desk halfway", "instructions");
     bar.set_length(u64::from(arguments.trades) * 2);
     let send = async |sides: &[Value]| {
-        for request in sides.chunks(REQUEST_INSTRUCTIONS) {
+        for request in sides.chunks(INSTRUCTIONS_PER_REQUEST) {
             clerk.post_all("instructions", request.to_vec()).await?;
             bar.inc(u64::try_from(request.len())?);
         }
@@ -106,7 +106,7 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     };
     send(early).await?;
     let crash = async {
-        sleep(KILL_AFTER).await;
+        sleep(DESK_KILL_DELAY).await;
         anyhow::Ok(cluster.restart_desk().await?)
     };
     tokio::try_join!(send(late), crash)?;
@@ -144,7 +144,7 @@ async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
 /// Waits until no more instructions settle, and returns the day's totals.
 async fn until_quiet(desk: &DeskClient, what: &'static str) -> anyhow::Result<Value> {
     let (bar, mut sums, mut changed_at) = (progress::bar(what, "instructions"), Value::Null, Instant::now());
-    while changed_at.elapsed() < QUIET {
+    while changed_at.elapsed() < IDLE_PERIOD {
         sleep(POLL_PAUSE).await;
         let now = desk.get("day").await?;
         if now != sums || count(&now, "settling") > 0 {

@@ -7,10 +7,10 @@ use anyhow::bail;
 use client::{Client, Key, Outcome, Submitter, SubmitterOptions};
 use ledger::{AssetType, Quantity, Rejection, TransactionId};
 
-const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_BETWEEN_RACES: Duration = Duration::from_millis(200);
 
 /// The results of the completed double-spend races, each of which had exactly one winner.
-pub(super) struct Races {
+pub(super) struct DoubleSpendRaces {
     /// The ids of the issuance and of the winning payment of each race.
     committed: Vec<TransactionId>,
     supply: Vec<(AssetType, Quantity)>,
@@ -18,9 +18,9 @@ pub(super) struct Races {
     first_batch: Option<u64>,
 }
 
-impl Races {
+impl DoubleSpendRaces {
     /// Prints the number of races, and adds their transactions and supply to the state that the audit verifies.
-    pub(super) fn add_to(self, traded: &mut ::bench::trade::Traded) {
+    pub(super) fn add_to(self, traded: &mut ::bench::trade::TradingSummary) {
         if let Some(batch) = self.first_batch {
             eprintln!(
                 "Attempted {} double spends, and exactly one spend won each race. The first is in batch {batch}",
@@ -33,12 +33,12 @@ impl Races {
 }
 
 /// Repeatedly issues a coin and pays it to two receivers at once, until `stop` is set.
-pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Races> {
+pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<DoubleSpendRaces> {
     // the demo's ledger is temporary, so its keys need not be secret
     let [payer, receivers @ ..] = [1, 2, 3].map(|seed| Key::from_seed([seed; 32]));
     let (asset, one) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
     let submitter = Submitter::start(client, SubmitterOptions::default());
-    let mut races = Races { committed: Vec::new(), supply: Vec::new(), first_batch: None };
+    let mut races = DoubleSpendRaces { committed: Vec::new(), supply: Vec::new(), first_batch: None };
     while !stop.load(Ordering::Relaxed) {
         let prepared = client.begin().await?.issue(asset, payer.party(), one).prepare()?;
         let (coin, issuance) = (prepared.outputs(), prepared.sign(&payer)?.finish()?);
@@ -65,7 +65,7 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Ra
             }
             _ => bail!("two spends of one output did not have exactly one winner: {outcomes:?}"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PAUSE_BETWEEN_RACES).await;
     }
     Ok(races)
 }

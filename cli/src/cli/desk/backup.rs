@@ -7,7 +7,7 @@ use clap::Args;
 use indicatif::BinaryBytes;
 use service::settings::read_file;
 
-use super::{DATA_DIR, DeskSettings};
+use super::{DEFAULT_DATA_DIR, DeskSettings};
 use crate::cli::progress;
 
 /// Back up a running or stopped desk
@@ -49,7 +49,7 @@ impl DeskBackupArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let Self { target, config, data_dir, keys, address_book, token_file, json } = self;
         let file: DeskSettings = config.as_deref().map(read_file).transpose()?.unwrap_or_default();
-        let data_dir = data_dir.or(file.data_dir).unwrap_or_else(|| DATA_DIR.into());
+        let data_dir = data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         let given = desk_engine::DeskLocations {
             keys: keys.or(file.keys),
             address_book: address_book.or(file.address_book),

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use client::AddressBook;
 use client::party_file::PartyFile;
 use client::trust::TrustFile;
-use desk::{DeskFault, KeyFolder, KeyService};
+use desk::{DeskFault, KeyDirectory, KeyService};
 use http_body_util::Full;
 use hyper::{Request, StatusCode, header};
 use launcher::{LocalCluster, LocalDesk};
@@ -15,16 +15,16 @@ use ledger::{AssetType, ClusterId};
 use crate::cli::http::{ServerTrust, send};
 
 /// Where `seriatim desk` looks for keys by default.
-pub(super) const KEYS: &str = "data/desk/keys";
+pub(super) const KEY_DIRECTORY: &str = "data/desk/keys";
 /// The path of a copy of the trust file that outlives a temporary ledger.
-const TRUST: &str = "data/dev-trust.toml";
+const TRUST_FILE_PATH: &str = "data/dev-trust.toml";
 /// Each party, and the symbol that it issues.
 const PARTIES: [(&str, &str); 2] = [("alice", "USD"), ("bob", "BOND")];
 
 /// Creates the missing keys for a new desk, and returns their directory. A desk reads keys only when it starts, so it could not use
 /// those that a second `seriatim dev` in the same directory creates later.
 pub(super) fn prepare_keys(cluster: &LocalCluster) -> anyhow::Result<PathBuf> {
-    let keys = KeyFolder(std::path::absolute(KEYS)?);
+    let keys = KeyDirectory(std::path::absolute(KEY_DIRECTORY)?);
     // an existing desk must notice that a key is lost
     if !cluster.desk_directory().exists() {
         for (name, _) in PARTIES {
@@ -57,9 +57,9 @@ fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
 
 /// Adds the example parties and assets to the wallet's address book, preserving the user's other entries.
 fn write_address_book() -> anyhow::Result<()> {
-    let (path, mut book) = (Path::new(KEYS).join(AddressBook::FILE), AddressBook::default());
+    let (path, mut book) = (Path::new(KEY_DIRECTORY).join(AddressBook::FILE), AddressBook::default());
     for (name, symbol) in PARTIES {
-        let issuer = PartyFile::open(&Path::new(KEYS).join(format!("{name}.key")))?.party;
+        let issuer = PartyFile::open(&Path::new(KEY_DIRECTORY).join(format!("{name}.key")))?.party;
         book.name_party(name, issuer)?;
         book.name_asset(AssetType { issuer, symbol: symbol.parse()? })?;
     }
@@ -78,7 +78,7 @@ pub(super) async fn add(
     trust_file: &TrustFile,
 ) -> anyhow::Result<()> {
     let (desk, access) = (desk.context("the desk is not running")?, cluster.access());
-    let trust = access.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::OfCluster);
+    let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let token = seams::files::read_text(&desk.token_file)?;
     let request = Request::post("/example").header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
     let (status, _screen) = send(trust, &desk.http, request.body(Full::default())?).await?;
@@ -87,6 +87,6 @@ pub(super) async fn add(
         "the desk returned {status}. To see the cause, start without --example and press \"Start with Alice and \
          Bob\" in the web UI"
     );
-    std::fs::copy(trust_file.path(), TRUST).with_context(|| format!("writing {TRUST}"))?;
+    std::fs::copy(trust_file.path(), TRUST_FILE_PATH).with_context(|| format!("writing {TRUST_FILE_PATH}"))?;
     write_address_book()
 }

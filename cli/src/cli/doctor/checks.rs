@@ -13,7 +13,7 @@ use proto::wire;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
-use super::repository::RepositoryReading;
+use super::repository::RepositoryInspection;
 use crate::cli::admin::member_steps;
 
 /// A certificate that expires within this period is reported as a finding, and `seriatim init` renews it. Running
@@ -56,7 +56,7 @@ pub(super) struct Evidence<'a> {
     /// The number of voters in `deployment.toml`, or 0 if there is no deployment directory.
     pub(super) planned_voters: usize,
     pub(super) deployment: Option<&'a crate::cli::init::Deployment>,
-    pub(super) repository: &'a RepositoryReading,
+    pub(super) repository: &'a RepositoryInspection,
     /// The path of the offline copy of the backup key, if available.
     pub(super) offline_key: Option<&'a Path>,
     pub(super) now: SystemTime,
@@ -191,7 +191,8 @@ fn expiry(health: Option<&wire::HealthDetails>) -> Option<SystemTime> {
 }
 
 fn certificates(evidence: &Evidence<'_>) -> Outcome {
-    const RENEW: &str = "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
+    const RENEWAL_REMEDY: &str =
+        "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
     let state = evidence.state;
     let nodes = state.statuses().map(|it| (format!("running node {}", it.node), it.health_details.as_ref()));
     let backups = backups::backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
@@ -209,10 +210,13 @@ fn certificates(evidence: &Evidence<'_>) -> Outcome {
         None => "no certificate is in use".to_owned(),
     });
     if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < evidence.now + RENEWAL_PERIOD)) {
-        outcome.add(format!("the certificates of {owners} expire within 30 days, or have expired"), RENEW);
+        outcome.add(format!("the certificates of {owners} expire within 30 days, or have expired"), RENEWAL_REMEDY);
     }
     if let Some(owners) = owners(&|expiry| expiry.is_none()) {
-        outcome.add(format!("in the directory, the certificates of {owners} are missing, expired or outdated"), RENEW);
+        outcome.add(
+            format!("in the directory, the certificates of {owners} are missing, expired or outdated"),
+            RENEWAL_REMEDY,
+        );
     }
     outcome
 }

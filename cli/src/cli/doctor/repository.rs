@@ -15,7 +15,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
-pub(super) enum RepositoryReading {
+pub(super) enum RepositoryInspection {
     Read(wire::RepositoryReport),
     /// The storage responded, but the repository is missing, corrupt or has another key.
     Unusable(String),
@@ -36,8 +36,8 @@ impl RepositoryReader {
         }))
     }
 
-    pub(super) async fn read(&mut self) -> RepositoryReading {
-        let Some((location, key_file, settings)) = &self.0 else { return RepositoryReading::Inaccessible };
+    pub(super) async fn read(&mut self) -> RepositoryInspection {
+        let Some((location, key_file, settings)) = &self.0 else { return RepositoryInspection::Inaccessible };
         let silent = |_elapsed| RepositoryFault::StoreUnavailable("no response in time".to_owned());
         let inspect = async {
             let opened = timeout(OPEN_TIMEOUT, Repository::open_with(location, Some(key_file), settings)).await;
@@ -45,17 +45,17 @@ impl RepositoryReader {
             timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(silent)?
         };
         match Box::pin(inspect).await {
-            Ok(report) => RepositoryReading::Read(report),
+            Ok(report) => RepositoryInspection::Read(report),
             Err(RepositoryFault::StoreFailed(why) | RepositoryFault::StoreUnavailable(why)) => {
                 let why = client::visible_text(&why);
                 eprintln!("using the backup process's report, because this machine cannot read {location}: {why}");
                 self.0 = None;
-                RepositoryReading::Inaccessible
+                RepositoryInspection::Inaccessible
             }
             Err(RepositoryFault::WrongKey(_)) => {
-                RepositoryReading::Unusable(format!("{} does not open {location}", key_file.display()))
+                RepositoryInspection::Unusable(format!("{} does not open {location}", key_file.display()))
             }
-            Err(fault) => RepositoryReading::Unusable(fault.to_string()),
+            Err(fault) => RepositoryInspection::Unusable(fault.to_string()),
         }
     }
 }

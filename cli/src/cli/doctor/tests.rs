@@ -10,7 +10,7 @@ use ledger::governance::{GovernanceStatus, GovernedSettings, Quorum};
 use ledger::{ClusterId, Party};
 use proto::wire;
 
-use super::repository::RepositoryReading;
+use super::repository::RepositoryInspection;
 use super::state::MemberState;
 use super::*;
 
@@ -100,7 +100,7 @@ fn evidence(state: &ClusterState) -> Evidence<'_> {
         state,
         certificates: &[],
         planned_voters: 3,
-        repository: &RepositoryReading::Inaccessible,
+        repository: &RepositoryInspection::Inaccessible,
         deployment: None,
         offline_key: None,
         now,
@@ -231,12 +231,12 @@ fn a_ledger_needs_no_archive_only_if_it_has_never_pruned() {
 #[test]
 fn the_repository_itself_overrides_the_report_of_the_backup_process() {
     for (repository, expected) in &[
-        (RepositoryReading::Read(complete_archive()), ""),
+        (RepositoryInspection::Read(complete_archive()), ""),
         (
-            RepositoryReading::Read(wire::RepositoryReport { log: Vec::new(), ..complete_archive() }),
+            RepositoryInspection::Read(wire::RepositoryReport { log: Vec::new(), ..complete_archive() }),
             "backup archive",
         ),
-        (RepositoryReading::Unusable("deleted".to_owned()), "backup archive offline-key"),
+        (RepositoryInspection::Unusable("deleted".to_owned()), "backup archive offline-key"),
     ] {
         assert_eq!(
             Checklist::of(&Evidence { repository, ..evidence(&hardened()) }, &[]).remaining().join(" "),

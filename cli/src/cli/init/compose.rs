@@ -2,15 +2,15 @@
 
 use super::deployment::{Deployment, DeploymentDirectory, SNAPSHOT_RETENTION};
 use super::settings_file::{archive_variables, settings, update};
-use super::storage::Storage;
+use super::storage::DeploymentStorage;
 
-pub(super) const FILE: &str = "compose.env";
+pub(super) const ENV_FILE: &str = "compose.env";
 /// The file in `secrets/` that holds the storage variables, with paths as the containers see them.
-const CONTAINER_STORAGE: &str = "container-storage.env";
+const CONTAINER_STORAGE_FILE: &str = "container-storage.env";
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
+pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
-    directory.write(&format!("secrets/{CONTAINER_STORAGE}"), &storage.text("/keys"))?;
+    directory.write(&format!("secrets/{CONTAINER_STORAGE_FILE}"), &storage.text("/keys"))?;
     // the provers mount the backup process's volume beside their own
     let archive = deployment.repository().filter(|_| deployment.has_archive());
     let archive =
@@ -26,18 +26,18 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyho
         ("SERIATIM_INITIALIZE_UNTIL", deployment.initialize_until.clone()),
         ("SERIATIM_GOVERNED", deployment.joins_governed_ledger(1).then(|| "true".to_owned())),
         ("SERIATIM_BACKUP_REPOSITORY", deployment.repository()),
-        ("SERIATIM_STORAGE_FILE", (!storage.files().is_empty()).then(|| CONTAINER_STORAGE.to_owned())),
+        ("SERIATIM_STORAGE_FILE", (!storage.files().is_empty()).then(|| CONTAINER_STORAGE_FILE.to_owned())),
         ("SERIATIM_PROVER_ARCHIVE", archive),
         ("SERIATIM_PROVER_NODES", deployment.second_prover.then(|| nodes.join(","))),
     ]);
     settings.extend(archive_variables(deployment, "/keys"));
-    if deployment.keep_log.is_some() && !directory.path(FILE).exists() {
+    if deployment.keep_log.is_some() && !directory.path(ENV_FILE).exists() {
         settings.push((SNAPSHOT_RETENTION.0.to_owned(), Some(SNAPSHOT_RETENTION.1.to_owned())));
     }
     let ids = (1..).zip(&deployment.node_ids);
     settings.extend(ids.map(|(slot, id): (u8, _)| (format!("SERIATIM_NUMBER_{slot}"), Some(id.to_string()))));
     settings.extend(deployment.image.clone().map(|image| ("SERIATIM_IMAGE".to_owned(), Some(image))));
-    update(directory, FILE, "=", &settings)
+    update(directory, ENV_FILE, "=", &settings)
 }
 
 fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
@@ -61,5 +61,5 @@ fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
 }
 
 pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
-    vec![format!("docker compose --env-file {} up --detach", directory.quoted(FILE))]
+    vec![format!("docker compose --env-file {} up --detach", directory.quoted(ENV_FILE))]
 }

@@ -15,7 +15,7 @@ use ledger::governance::Quorum;
 use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
-use super::storage::Storage;
+use super::storage::DeploymentStorage;
 use crate::cli::backups::log_retention;
 use crate::cli::doctor::Check;
 use crate::cli::endpoints::Endpoints;
@@ -24,21 +24,21 @@ use crate::cli::parsers;
 
 pub(super) const DEPLOYMENT_FILE: &str = "deployment.toml";
 /// The format version of `deployment.toml`.
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT_VERSION: u32 = 1;
 /// The value of `backups` that stands for the backup process's own volume. A suffix selects another repository there.
-pub(super) const VOLUME: &str = "volume";
+pub(super) const VOLUME_LOCATION: &str = "volume";
 /// The value of `keep-history` that disables pruning.
-pub(super) const EVERYTHING: &str = "everything";
+pub(super) const RETAIN_EVERYTHING: &str = "everything";
 /// The variable and the default for the retention of snapshots, which the operator may change in the platform's settings.
 pub(super) const SNAPSHOT_RETENTION: (&str, &str) = ("SERIATIM_BACKUP_KEEP", "30days");
 
-pub(super) const AUTHORITY: &str = "offline/authority";
+pub(super) const CA_DIRECTORY: &str = "offline/authority";
 pub(super) const OFFLINE_BACKUP_KEY: &str = "offline/backup.key";
 pub(super) const VALIDATOR_KEY: &str = "secrets/keys/validator/validator.key";
 pub(super) const PROVER_KEY: &str = "secrets/keys/prover/prover.key";
 pub(super) const SECOND_PROVER_KEY: &str = "secrets/keys/prover-2/prover.key";
 /// The directory of the secrets that are needed to read the backup repository. Containers mount it at `/keys`.
-pub(super) const BACKUP_SECRETS: &str = "secrets/keys/backups";
+pub(super) const BACKUP_SECRETS_DIRECTORY: &str = "secrets/keys/backups";
 pub(super) const BACKUP_KEY: &str = "secrets/keys/backups/backup.key";
 pub(super) const PREVIOUS_BACKUP_KEY: &str = "secrets/keys/backups/previous-backup.key";
 pub(super) const STORAGE_ENV: &str = "secrets/storage.env";
@@ -107,7 +107,7 @@ impl Deployment {
     }
 
     pub(super) fn validate(&self) -> anyhow::Result<()> {
-        ensure!(self.format == FORMAT, "this release does not support format {}", self.format);
+        ensure!(self.format == FORMAT_VERSION, "this release does not support format {}", self.format);
         // the ledger's name ends with a suffix of 13 characters
         for (option, label, length) in [("--name", &self.ledger, 50), ("--namespace", &self.namespace, 63)] {
             ensure!(
@@ -186,7 +186,7 @@ impl Deployment {
         let (is_local, local) = match self.platform {
             Platform::Package => (location.starts_with('/'), "an absolute directory on the first host"),
             Platform::Compose | Platform::Helm => {
-                let suffix = location.strip_prefix(VOLUME);
+                let suffix = location.strip_prefix(VOLUME_LOCATION);
                 (
                     suffix.is_some_and(|it| it.is_empty() || (it.starts_with('-') && has_only(it, "-"))),
                     "`volume`, or `volume-2` for a second repository",
@@ -225,7 +225,7 @@ impl Deployment {
 
     /// Parses the retention period of history. Returns `None` if history is never pruned.
     pub(in crate::cli) fn keep_history(&self) -> anyhow::Result<Option<Duration>> {
-        if self.keep_history == EVERYTHING {
+        if self.keep_history == RETAIN_EVERYTHING {
             return Ok(None);
         }
         // Refuse the unit `m`, because `12m` could be meant as months, and pruned history cannot be recovered.
@@ -327,7 +327,7 @@ impl Deployment {
             (!self.prover, Check::Attestation, "without a prover, no batch is attested"),
             (self.backups.is_none(), Check::Backup, "without backups, losing most nodes' disks loses the ledger"),
             (
-                self.keep_history == EVERYTHING,
+                self.keep_history == RETAIN_EVERYTHING,
                 Check::Retention,
                 "history is never pruned, so the disks will fill up",
             ),
@@ -383,7 +383,9 @@ impl Deployment {
 }
 
 fn mounted(location: &str) -> String {
-    location.strip_prefix(VOLUME).map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
+    location
+        .strip_prefix(VOLUME_LOCATION)
+        .map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
 }
 
 fn has_only(text: &str, punctuation: &str) -> bool {
@@ -487,15 +489,15 @@ impl DeploymentDirectory {
 
     /// The repository's location, key file and storage settings on this machine. `None` for a container's volume.
     pub(in crate::cli) fn repository_access(&self) -> Option<(String, PathBuf, StorageSettings)> {
-        let location = self.deployment.backups.clone().filter(|location| !location.starts_with(VOLUME))?;
-        let storage = Storage::read(&self.root, None, &self.deployment).ok()?;
-        let variables = storage.variables(&self.path(BACKUP_SECRETS).to_string_lossy());
+        let location = self.deployment.backups.clone().filter(|location| !location.starts_with(VOLUME_LOCATION))?;
+        let storage = DeploymentStorage::read(&self.root, None, &self.deployment).ok()?;
+        let variables = storage.variables(&self.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy());
         Some((location, self.path(BACKUP_KEY), StorageSettings::from_variables(variables)))
     }
 
     /// Lists the key files that belong in offline storage but are still in the directory.
     pub(super) fn offline_files(&self) -> Vec<PathBuf> {
-        let files = [format!("{AUTHORITY}/ca.key"), OFFLINE_BACKUP_KEY.to_owned()];
+        let files = [format!("{CA_DIRECTORY}/ca.key"), OFFLINE_BACKUP_KEY.to_owned()];
         files.iter().map(|file| self.path(file)).filter(|path| path.exists()).collect()
     }
 
@@ -504,7 +506,7 @@ impl DeploymentDirectory {
             true => "\n  backup.key: without it, no backup can be restored",
             false => "\n  authority/ca.key: it can issue a certificate for any role, and is needed only to renew them",
         };
-        let copies = self.path(super::offline::COPIES).exists();
+        let copies = self.path(super::offline::COPIES_DIRECTORY).exists();
         let copies = copies
             .then_some("\n  deployment/: the keys and settings from which `init --rebuild` recovers a lost directory");
         let reasons: String = self.offline_files().iter().map(reason).chain(copies).collect();

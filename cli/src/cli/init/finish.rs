@@ -17,9 +17,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::deployment::{DeploymentDirectory, Platform, VALIDATOR_KEY};
-use crate::cli::admin::{Appointment, appoint, certifiers, configure_provers, configure_validators};
+use crate::cli::admin::{AppointmentStatus, appoint, certifiers, configure_provers, configure_validators};
 use crate::cli::doctor::{self, ClusterState};
-use crate::cli::endpoints::{AdminConnection, Endpoints, QUIET_WAIT, failed};
+use crate::cli::endpoints::{AdminConnection, Endpoints, WAIT_MESSAGE_DELAY, failed};
 
 const CHANGE_FILE: &str = "appoint.txt";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -33,11 +33,12 @@ pub(super) async fn run(
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
     let endpoints = directory.endpoints(given);
-    let setup = Setup { directory: &directory, endpoints: &endpoints, deadline: Instant::now() + timeout, as_json };
+    let setup =
+        ClusterSetup { directory: &directory, endpoints: &endpoints, deadline: Instant::now() + timeout, as_json };
     let state = setup.wait_for(|state| setup.missing_voters(state)).await?;
     let appointment = if state.governance.settings.has_governors() {
         setup.check_governors(&state)?;
-        Appointment::InEffect
+        AppointmentStatus::InEffect
     } else {
         setup.raise_protocol(&state).await?;
         setup.configure(&state.governance.settings).await?;
@@ -53,7 +54,7 @@ pub(super) async fn run(
     if !directory.deployment.is_formed {
         directory.mark_formed()?;
     }
-    let Appointment::Unsigned { missing, fingerprint } = appointment else {
+    let AppointmentStatus::AwaitingSignatures { missing, fingerprint } = appointment else {
         return doctor::examine(&endpoints, Some(&directory), &[], timeout.min(CHECK_TIMEOUT), as_json).await;
     };
     let sign = format!("seriatim admin sign {} --key-file GOVERNOR.key", directory.quoted(CHANGE_FILE));
@@ -76,14 +77,14 @@ pub(super) async fn run(
     Ok(ExitCode::FAILURE)
 }
 
-struct Setup<'a> {
+struct ClusterSetup<'a> {
     directory: &'a DeploymentDirectory,
     endpoints: &'a Endpoints,
     deadline: Instant,
     as_json: bool,
 }
 
-impl Setup<'_> {
+impl ClusterSetup<'_> {
     /// Polls the cluster's state until `reason_to_wait` returns `None`.
     async fn wait_for(&self, obstacle: impl Fn(&ClusterState) -> Option<String>) -> anyhow::Result<ClusterState> {
         let (started, mut reported) = (Instant::now(), String::new());
@@ -107,7 +108,7 @@ impl Setup<'_> {
                     self.endpoints.addresses.join(",")
                 );
             }
-            if why != reported && started.elapsed() >= QUIET_WAIT {
+            if why != reported && started.elapsed() >= WAIT_MESSAGE_DELAY {
                 eprintln!("waiting: {why}");
                 reported = why;
             }
@@ -223,7 +224,7 @@ impl Setup<'_> {
 
     /// Waits until every node reaches enough validators, then raises the required number of certificates and appoints
     /// the governors.
-    async fn harden(&self) -> anyhow::Result<Appointment> {
+    async fn harden(&self) -> anyhow::Result<AppointmentStatus> {
         let deployment = &self.directory.deployment;
         let required = deployment.certificates_required;
         let state = self.wait_for(|state| self.missing_voters(state).or_else(|| shortage(state, required))).await?;
@@ -232,7 +233,7 @@ impl Setup<'_> {
             let file = self.directory.path(CHANGE_FILE);
             let appointed = appoint(self.endpoints, &state.governance, &file, &governors, required.max(current)).await;
             let appointment = appointed.map_err(|problem| self.failed(&problem))?;
-            if appointment == Appointment::InEffect {
+            if appointment == AppointmentStatus::InEffect {
                 eprintln!("the governors are appointed");
             }
             return Ok(appointment);
@@ -241,7 +242,7 @@ impl Setup<'_> {
             let request = wire::ConfigureValidatorsRequest { required: required.into(), ..Default::default() };
             self.report(configure_validators(self.endpoints, request).await)?;
         }
-        Ok(Appointment::InEffect)
+        Ok(AppointmentStatus::InEffect)
     }
 
     fn report(&self, response: Result<wire::AdminResponse, Problem>) -> anyhow::Result<()> {

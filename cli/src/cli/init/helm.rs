@@ -9,28 +9,28 @@ use super::deployment::{
     BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, PREVIOUS_BACKUP_KEY, PROVER_KEY, SECOND_PROVER_KEY,
     VALIDATOR_KEY,
 };
-use super::storage::Storage;
+use super::storage::DeploymentStorage;
 
-const VALUES: &str = "values.yaml";
-const SECRETS: &str = "secrets.yaml";
+const VALUES_FILE: &str = "values.yaml";
+const SECRETS_FILE: &str = "secrets.yaml";
 const HEADER: &str = "# Written by `seriatim init`, which replaces this file. Put your own values in overrides.yaml.\n";
-const OVERRIDES: &str = "overrides.yaml";
+const OVERRIDES_FILE: &str = "overrides.yaml";
 const OVERRIDES_HEADER: &str = "# Your own values for deploy/kubernetes/chart. They take precedence, and `seriatim init` never rewrites this file.\n";
 /// The value of `initializeUntil` once the nodes may no longer form a cluster. Without a value, the chart would restart
 /// every node when one node gets a new id.
-const EXPIRED: &str = "1970-01-01T00:00:00Z";
+const EXPIRED_DEADLINE: &str = "1970-01-01T00:00:00Z";
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
-    if !directory.path(OVERRIDES).exists() {
-        directory.write(OVERRIDES, OVERRIDES_HEADER)?;
+pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
+    if !directory.path(OVERRIDES_FILE).exists() {
+        directory.write(OVERRIDES_FILE, OVERRIDES_HEADER)?;
     }
     let values = values(&directory.deployment, storage);
-    directory.write(VALUES, &format!("{HEADER}{}", yaml(&values, 0)))?;
+    directory.write(VALUES_FILE, &format!("{HEADER}{}", yaml(&values, 0)))?;
     let secrets = json!({ "secrets": secrets(directory, storage)? });
-    directory.write(SECRETS, &format!("{HEADER}{}", yaml(&secrets, 0)))
+    directory.write(SECRETS_FILE, &format!("{HEADER}{}", yaml(&secrets, 0)))
 }
 
-fn values(deployment: &Deployment, storage: &Storage) -> Value {
+fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     let ids = &deployment.node_ids;
     let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
     let numbers: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
@@ -40,7 +40,7 @@ fn values(deployment: &Deployment, storage: &Storage) -> Value {
     let mut values = json!({
         "cluster": deployment.ledger,
         "initialize": !deployment.is_formed,
-        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or(EXPIRED),
+        "initializeUntil": deployment.initialize_until.as_deref().unwrap_or(EXPIRED_DEADLINE),
         "rolloutGuard": true,
         "nodes": { "count": ids.len(), "members": members, "numbers": numbers, "priorityClassName": priority_class },
         "tls": { "enabled": deployment.tls },
@@ -87,7 +87,7 @@ pub(super) fn storage_port(settings: &StorageSettings, location: &str) -> u16 {
 }
 
 /// Builds the files of each Kubernetes Secret, keyed by the Secret's name.
-fn secrets(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<Value> {
+fn secrets(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<Value> {
     let deployment = &directory.deployment;
     let mut secrets = json!({
         "validator-key": { "validator.key": directory.read(VALIDATOR_KEY)? },
@@ -137,9 +137,9 @@ pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
     let install = format!(
         "helm upgrade --install seriatim deploy/kubernetes/chart --namespace {namespace} --create-namespace --values {} \
          --values {} --values {}",
-        directory.quoted(VALUES),
-        directory.quoted(SECRETS),
-        directory.quoted(OVERRIDES)
+        directory.quoted(VALUES_FILE),
+        directory.quoted(SECRETS_FILE),
+        directory.quoted(OVERRIDES_FILE)
     );
     // a node with a new id does not become ready until it has joined
     if is_formed {

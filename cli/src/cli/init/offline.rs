@@ -8,18 +8,18 @@ use anyhow::{Context, ensure};
 use client::Key;
 
 use super::deployment::{
-    AUTHORITY, BACKUP_KEY, CA_CERTIFICATE, DEPLOYMENT_FILE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY,
+    BACKUP_KEY, CA_CERTIFICATE, CA_DIRECTORY, DEPLOYMENT_FILE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY,
     PREVIOUS_BACKUP_KEY, STORAGE_ENV,
 };
 use super::secrets::check_authority;
 
 /// The directory of the offline copies, which mirrors the layout of the deployment directory.
-pub(super) const COPIES: &str = "offline/deployment";
+pub(super) const COPIES_DIRECTORY: &str = "offline/deployment";
 /// The file with a digest of the files last copied to `offline/`. It reveals stale copies while `offline/` is stored
 /// elsewhere.
-const DIGEST: &str = "secrets/offline.digest";
+const DIGEST_FILE: &str = "secrets/offline.digest";
 /// The file that records the public key of the current backup key, so that a replaced key is detected.
-const KEY_RECORD: &str = "secrets/backup-key.public";
+const BACKUP_KEY_RECORD_FILE: &str = "secrets/backup-key.public";
 
 /// The public key of a key file; `None` if there is no such file.
 fn public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Option<String>> {
@@ -29,7 +29,7 @@ fn public_key(directory: &DeploymentDirectory, file: &str) -> anyhow::Result<Opt
 
 /// Records that the current backup key encrypts the repository.
 pub(super) fn record_backup_key(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    directory.write(KEY_RECORD, &public_key(directory, BACKUP_KEY)?.unwrap_or_default())
+    directory.write(BACKUP_KEY_RECORD_FILE, &public_key(directory, BACKUP_KEY)?.unwrap_or_default())
 }
 
 /// Refuses a backup key that was replaced unsafely. Otherwise, keeps the old key for reading the previous repository.
@@ -39,7 +39,7 @@ pub(super) fn check_backup_key(
 ) -> anyhow::Result<()> {
     let (current, offline) = (public_key(directory, BACKUP_KEY)?, public_key(directory, OFFLINE_BACKUP_KEY)?);
     let has_moved = earlier.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
-    let recorded = earlier.and(directory.read(KEY_RECORD).ok());
+    let recorded = earlier.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
     if offline.is_some() && offline != current && offline != recorded {
         check_owner(directory)?;
     }
@@ -73,10 +73,10 @@ pub(super) fn check_backup_key(
 
 /// Refuses another deployment's `offline/`, unless its CA is replacing this deployment's.
 fn check_owner(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    if directory.path(AUTHORITY).exists() && directory.path(CA_CERTIFICATE).exists() {
+    if directory.path(CA_DIRECTORY).exists() && directory.path(CA_CERTIFICATE).exists() {
         return check_authority(directory);
     }
-    let owner = Deployment::read(&directory.path(COPIES))?.map(|copy| copy.ledger);
+    let owner = Deployment::read(&directory.path(COPIES_DIRECTORY))?.map(|copy| copy.ledger);
     ensure!(
         owner.is_none_or(|owner| owner == directory.deployment.ledger),
         "{} belongs to another ledger: replace it with this deployment's",
@@ -90,10 +90,10 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
     // For a deployment from an earlier release, private keys are not copied until the operator opts in with --keep-log.
     let has_copies = is_new
         || directory.deployment.keep_log.is_some()
-        || [COPIES, DIGEST].iter().any(|file| directory.path(file).exists());
+        || [COPIES_DIRECTORY, DIGEST_FILE].iter().any(|file| directory.path(file).exists());
     let (files, place) = (copied_files(directory, "")?, directory.path("offline"));
     let digest = digest(directory, &files)?;
-    let is_current = directory.read(DIGEST).is_ok_and(|copied| copied == digest);
+    let is_current = directory.read(DIGEST_FILE).is_ok_and(|copied| copied == digest);
     let Some(offline_key) = public_key(directory, OFFLINE_BACKUP_KEY)? else {
         return Ok((has_copies && !is_current).then(|| {
             format!(
@@ -104,7 +104,7 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
         }));
     };
     let mut warning = None;
-    if offline_key != directory.read(KEY_RECORD)? {
+    if offline_key != directory.read(BACKUP_KEY_RECORD_FILE)? {
         copy_out(directory, BACKUP_KEY, OFFLINE_BACKUP_KEY)?;
         warning = Some(format!(
             "{OFFLINE_BACKUP_KEY} was not the current backup key, and has been replaced. Replace all of your copies of \
@@ -115,8 +115,8 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
         return Ok(warning);
     }
     let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
-    match files.try_for_each(|file| copy_out(directory, file, &format!("{COPIES}/{file}"))) {
-        Ok(()) => directory.write(DIGEST, &digest).map(|()| warning),
+    match files.try_for_each(|file| copy_out(directory, file, &format!("{COPIES_DIRECTORY}/{file}"))) {
+        Ok(()) => directory.write(DIGEST_FILE, &digest).map(|()| warning),
         // Only warn, because offline storage may be mounted read-only for a certificate renewal.
         Err(fault) => Ok(Some(format!(
             "{} is out of date ({fault:#}): make it writable, and repeat `seriatim init`",
@@ -140,11 +140,12 @@ fn copy_out(directory: &DeploymentDirectory, from: &str, to: &str) -> anyhow::Re
 
 /// Restores the missing files from their copies, except `deployment.toml`.
 pub(super) fn copy_back(directory: &DeploymentDirectory) -> anyhow::Result<()> {
-    let copies =
-        copied_files(directory, &format!("{COPIES}/"))?.into_iter().map(|file| (format!("{COPIES}/{file}"), file));
+    let copies = copied_files(directory, &format!("{COPIES_DIRECTORY}/"))?
+        .into_iter()
+        .map(|file| (format!("{COPIES_DIRECTORY}/{file}"), file));
     let originals = [
         (OFFLINE_BACKUP_KEY.to_owned(), BACKUP_KEY.to_owned()),
-        (format!("{AUTHORITY}/ca.crt"), CA_CERTIFICATE.to_owned()),
+        (format!("{CA_DIRECTORY}/ca.crt"), CA_CERTIFICATE.to_owned()),
     ];
     for (from, to) in copies.chain(originals) {
         if directory.path(&from).exists() && !directory.path(&to).exists() {
@@ -180,7 +181,9 @@ fn copied_files(directory: &DeploymentDirectory, root: &str) -> anyhow::Result<V
 fn digest(directory: &DeploymentDirectory, files: &[String]) -> anyhow::Result<String> {
     let Deployment { backups, keep_log, .. } = &directory.deployment;
     let mut parts = [backups, keep_log].map(|part| part.clone().unwrap_or_default()).to_vec();
-    for file in files.iter().map(String::as_str).filter(|file| file.starts_with("secrets/")).chain([KEY_RECORD]) {
+    for file in
+        files.iter().map(String::as_str).filter(|file| file.starts_with("secrets/")).chain([BACKUP_KEY_RECORD_FILE])
+    {
         parts.push(directory.read(file)?);
     }
     Ok(format!("{}\n", blake3::hash(parts.join("\0").as_bytes())))

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, ensure};
 use clap::Args;
 
-use super::deployment::{Deployment, FORMAT, Platform};
+use super::deployment::{Deployment, FORMAT_VERSION, Platform};
 use crate::cli::governor_key::GovernorKeys;
 
 /// How long after `init` the nodes may form their cluster. Afterwards, nodes with empty disks cannot create a second ledger.
@@ -69,23 +69,23 @@ pub(super) struct DeploymentOptions {
     #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with = "nodes")]
     node_ids: Vec<u64>,
     /// Do not use TLS. Anybody who can reach a node can then administer the cluster
-    #[arg(long, help_heading = DECLINE)]
+    #[arg(long, help_heading = DECLINE_HEADING)]
     no_tls: bool,
     /// Do not appoint governors. One stolen key can then move anybody's funds
-    #[arg(long, conflicts_with = "governors", help_heading = DECLINE)]
+    #[arg(long, conflicts_with = "governors", help_heading = DECLINE_HEADING)]
     no_governors: bool,
     /// Require only one validator certificate. One stolen key can then move anybody's funds
-    #[arg(long, help_heading = DECLINE)]
+    #[arg(long, help_heading = DECLINE_HEADING)]
     no_second_certificate: bool,
     /// For the package: do not run a prover
-    #[arg(long, help_heading = DECLINE)]
+    #[arg(long, help_heading = DECLINE_HEADING)]
     no_prover: bool,
     /// Do not take continuous backups
-    #[arg(long, conflicts_with = "backups", help_heading = DECLINE)]
+    #[arg(long, conflicts_with = "backups", help_heading = DECLINE_HEADING)]
     no_backups: bool,
 }
 
-const DECLINE: &str = "Decline a protection";
+const DECLINE_HEADING: &str = "Decline a protection";
 
 impl DeploymentOptions {
     /// The deployment that results from these options. Options that are not given keep their earlier values.
@@ -207,7 +207,7 @@ impl DeploymentOptions {
         );
         let suffix = seams::next_u64(&seams::OsEntropy) >> 16;
         Ok(Deployment {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             ledger: format!("{}-{suffix:012x}", self.name.as_deref().map_or("venue", str::trim)),
             platform,
             node_ids: vec![1, 2, 3],

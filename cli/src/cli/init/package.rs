@@ -6,23 +6,23 @@ use anyhow::Context;
 
 use super::deployment::{BACKUP_KEY, CA_CERTIFICATE, DeploymentDirectory, PREVIOUS_BACKUP_KEY, SNAPSHOT_RETENTION};
 use super::settings_file::{self, Settings, archive_variables, quoted, settings, update};
-use super::storage::Storage;
+use super::storage::DeploymentStorage;
 
-const ETC: &str = "/etc/seriatim";
+const CONFIG_DIRECTORY: &str = "/etc/seriatim";
 
 /// Writes the configuration files and keys of one host.
-struct Host<'a> {
+struct HostWriter<'a> {
     directory: &'a DeploymentDirectory,
     name: &'a str,
     /// The gRPC addresses of all nodes.
     nodes: &'a str,
 }
 
-pub(super) fn write(directory: &DeploymentDirectory, storage: &Storage) -> anyhow::Result<()> {
+pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
     let nodes = &deployment.hosts.iter().map(|host| format!("{host}:7400")).collect::<Vec<_>>().join(",");
     for (slot, (name, id)) in (1..).zip(deployment.hosts.iter().zip(&deployment.node_ids)) {
-        let (host, mut units) = (Host { directory, name, nodes }, "seriatim-node\n".to_owned());
+        let (host, mut units) = (HostWriter { directory, name, nodes }, "seriatim-node\n".to_owned());
         host.write_node(slot, *id)?;
         if let Some((key, _)) = deployment.provers().into_iter().find(|(_, host)| *host == name.as_str()) {
             host.write_prover(slot, key, storage)?;
@@ -49,7 +49,7 @@ fn retire_former_hosts(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Host<'_> {
+impl HostWriter<'_> {
     fn write_node(&self, slot: usize, id: u64) -> anyhow::Result<()> {
         let deployment = &self.directory.deployment;
         let members = deployment.node_ids.iter().zip(&deployment.hosts).take(deployment.founders);
@@ -80,7 +80,7 @@ impl Host<'_> {
         update(self.directory, &self.file("node.toml"), " = ", &settings)
     }
 
-    fn write_prover(&self, slot: usize, key: &str, storage: &Storage) -> anyhow::Result<()> {
+    fn write_prover(&self, slot: usize, key: &str, storage: &DeploymentStorage) -> anyhow::Result<()> {
         let deployment = &self.directory.deployment;
         self.copy(key, "prover-signing.key")?;
         let mut settings = settings([
@@ -98,7 +98,7 @@ impl Host<'_> {
             let archive = deployment.backups.as_deref().filter(|_| slot == 1 || deployment.bucket().is_some());
             if archive.is_some() {
                 self.copy_backup_secrets(storage)?;
-                self.directory.write(&self.file("archive.env"), &storage.text(ETC))?;
+                self.directory.write(&self.file("archive.env"), &storage.text(CONFIG_DIRECTORY))?;
             }
             settings.extend(settings_file::settings([
                 ("archive", archive.and_then(text)),
@@ -110,7 +110,7 @@ impl Host<'_> {
         update(self.directory, &self.file("prover.toml"), " = ", &settings)
     }
 
-    fn write_backups(&self, repository: String, storage: &Storage) -> anyhow::Result<()> {
+    fn write_backups(&self, repository: String, storage: &DeploymentStorage) -> anyhow::Result<()> {
         self.copy_backup_secrets(storage)?;
         let mut settings = settings([
             ("SERIATIM_BACKUP_REPOSITORY", Some(repository)),
@@ -119,18 +119,19 @@ impl Host<'_> {
             ("SERIATIM_ENDPOINTS", Some(self.nodes.to_owned())),
         ]);
         settings.extend(self.tls("backups", "backups", TLS_VARIABLES)?);
-        settings.extend(archive_variables(&self.directory.deployment, ETC));
+        settings.extend(archive_variables(&self.directory.deployment, CONFIG_DIRECTORY));
         let file = self.file("backups.env");
         if !self.directory.path(&file).exists() {
             settings.push((SNAPSHOT_RETENTION.0.to_owned(), Some(SNAPSHOT_RETENTION.1.to_owned())));
         }
-        settings.extend(storage.variables(ETC).into_iter().map(|(name, value)| (name, Some(quoted(&value)))));
+        settings
+            .extend(storage.variables(CONFIG_DIRECTORY).into_iter().map(|(name, value)| (name, Some(quoted(&value)))));
         let removed =
             settings_file::read(self.directory, &file).into_iter().filter(|(name, _)| storage.has_removed(name));
         update(self.directory, &file, "=", &removed.map(|(name, _)| (name, None)).chain(settings).collect())
     }
 
-    fn copy_backup_secrets(&self, storage: &Storage) -> anyhow::Result<()> {
+    fn copy_backup_secrets(&self, storage: &DeploymentStorage) -> anyhow::Result<()> {
         self.copy(BACKUP_KEY, "backup.key")?;
         // this copy also permits `deploy/package/install` to replace the host's key
         if self.directory.deployment.has_previous_key {

@@ -11,7 +11,7 @@ use ledger::governance::GovernedSettings;
 use proto::wire;
 
 use super::deployment::{
-    BACKUP_KEY, Deployment, DeploymentDirectory, EVERYTHING, OFFLINE_BACKUP_KEY, Platform, SECOND_PROVER_KEY,
+    BACKUP_KEY, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, Platform, RETAIN_EVERYTHING, SECOND_PROVER_KEY,
     VALIDATOR_KEY,
 };
 use super::options::DeploymentOptions;
@@ -21,7 +21,7 @@ use crate::cli::endpoints::{AdminConnection, Endpoints};
 
 /// A marker file that distinguishes an unfinished rebuild from an interrupted first run. Only the latter may be
 /// completed as a new ledger.
-pub(super) const MARKER: &str = "secrets/rebuilding";
+pub(super) const REBUILD_MARKER_FILE: &str = "secrets/rebuilding";
 
 /// Restores the keys and the operator's settings. `deployment.toml` is not written yet, so a failed run can be repeated.
 pub(super) fn from_offline(
@@ -35,7 +35,7 @@ pub(super) fn from_offline(
         path.join(OFFLINE_BACKUP_KEY).display(),
         path.display()
     );
-    let deployment = match Deployment::read(&path.join(offline::COPIES))? {
+    let deployment = match Deployment::read(&path.join(offline::COPIES_DIRECTORY))? {
         Some(copy) => copy,
         None => options.describe_existing(now).context(
             "release 0.4.0 kept no settings in offline/, so repeat the options of the first `seriatim init`, with the \
@@ -45,7 +45,7 @@ pub(super) fn from_offline(
     let deployment = Deployment { is_formed: true, initialize_until: None, ..deployment };
     let directory = DeploymentDirectory::create(path, deployment, false)?;
     directory.protect()?;
-    directory.write(MARKER, "")?;
+    directory.write(REBUILD_MARKER_FILE, "")?;
     offline::copy_back(&directory)?;
     let deployed = directory.deployment.signing_keys();
     for file in &deployed {
@@ -146,7 +146,7 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
     // until `--finish` has run, the ledger has neither a retention period nor governors
     let is_set = settings.has_governors() || settings.keep_history_ms.is_some();
     if is_set && deployment.keep_history()? != settings.keep_history_ms.map(Duration::from_millis) {
-        deployment.keep_history = settings.keep_history_ms.map_or(EVERYTHING.to_owned(), period);
+        deployment.keep_history = settings.keep_history_ms.map_or(RETAIN_EVERYTHING.to_owned(), period);
     }
     let governed = Deployment {
         governors: settings.governors.keys.iter().map(Party::to_string).collect(),

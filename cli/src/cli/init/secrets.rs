@@ -9,13 +9,13 @@ use seams::shell;
 use tls::{Authority, Identity, OwnFiles, Role};
 
 use super::deployment::{
-    AUTHORITY, BACKUP_KEY, CA_CERTIFICATE, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, PROVER_KEY, Platform,
-    SECOND_PROVER_KEY, VALIDATOR_KEY,
+    BACKUP_KEY, CA_CERTIFICATE, CA_DIRECTORY, Deployment, DeploymentDirectory, OFFLINE_BACKUP_KEY, PROVER_KEY,
+    Platform, SECOND_PROVER_KEY, VALIDATOR_KEY,
 };
 use crate::cli::doctor::RENEWAL_PERIOD;
 
 /// The validity period of TLS certificates, which matches the default of `seriatim cert issue`.
-const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
 /// Creates the signing keys and the backup key of a new deployment. Later, a missing key is an error, because the ledger or the
 /// repository may depend on it.
@@ -42,7 +42,7 @@ pub(super) fn ensure_keys(directory: &DeploymentDirectory, earlier: Option<&Depl
 }
 
 /// A TLS certificate that a deployment needs.
-struct Certificate {
+struct RequiredCertificate {
     /// The name of the certificate's directory under `secrets/tls/`.
     name: String,
     role: Role,
@@ -51,7 +51,7 @@ struct Certificate {
 
 /// Lists the TLS certificates that a deployment needs. Release 0.4.0 issued the package's desk certificate without host
 /// names, and `with_desk_hosts = false` accepts such a certificate until its renewal.
-fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<Certificate> {
+fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertificate> {
     if !deployment.tls {
         return Vec::new();
     }
@@ -64,7 +64,7 @@ fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<Certificate> {
     for (slot, (id, host)) in (1..).zip(deployment.node_ids.iter().zip(deployment.node_hosts())) {
         let mut hosts = if is_helm { with_qualified(&[&host, "seriatim"]) } else { vec![host] };
         hosts.extend(deployment.extra_names.clone());
-        needed.push(Certificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
+        needed.push(RequiredCertificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
     }
     let mut desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
     if deployment.platform == Platform::Package && with_desk_hosts {
@@ -79,11 +79,11 @@ fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<Certificate> {
         ("operator", Role::Operator, Vec::new()),
         ("client", Role::Client, Vec::new()),
     ];
-    needed.extend(others.map(|(name, role, hosts)| Certificate { name: name.to_owned(), role, hosts }));
+    needed.extend(others.map(|(name, role, hosts)| RequiredCertificate { name: name.to_owned(), role, hosts }));
     needed
 }
 
-impl Certificate {
+impl RequiredCertificate {
     /// When the certificate expires. `None` if it is missing, unusable, or for another role or other hosts.
     fn expiry(&self, directory: &DeploymentDirectory) -> Option<SystemTime> {
         let files = directory.tls_files(&self.name);
@@ -104,7 +104,7 @@ impl Certificate {
             fs::rename(&file, aside.join(file.file_name().unwrap_or_default()))
                 .with_context(|| format!("moving {} to {}", file.display(), aside.display()))?;
         }
-        authority.issue(self.role, &self.hosts, VALIDITY, &target, "tls")?;
+        authority.issue(self.role, &self.hosts, CERTIFICATE_VALIDITY, &target, "tls")?;
         Ok(())
     }
 }
@@ -115,7 +115,7 @@ pub(super) fn ensure_certificates(
     is_new: bool,
     now: SystemTime,
 ) -> anyhow::Result<Vec<String>> {
-    let path = directory.path(AUTHORITY);
+    let path = directory.path(CA_DIRECTORY);
     let mut due = needed(&directory.deployment, true);
     if due.is_empty() {
         return Ok(Vec::new());
@@ -129,7 +129,7 @@ pub(super) fn ensure_certificates(
     // Require the desk's host names only if the offline copies exist, which only release 0.5.0 and later write.
     let mut outdated = needed(
         &directory.deployment,
-        directory.path(super::offline::COPIES).exists() && path.join("ca.key").exists(),
+        directory.path(super::offline::COPIES_DIRECTORY).exists() && path.join("ca.key").exists(),
     );
     outdated.retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
     due.retain(|certificate| outdated.iter().any(|it| it.name == certificate.name));
@@ -154,9 +154,9 @@ pub(super) fn ensure_certificates(
 pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let compact = |file: &str| directory.read(file).map(|text| text.split_whitespace().collect::<String>());
     ensure!(
-        compact(CA_CERTIFICATE)?.contains(&compact(&format!("{AUTHORITY}/ca.crt"))?),
+        compact(CA_CERTIFICATE)?.contains(&compact(&format!("{CA_DIRECTORY}/ca.crt"))?),
         "{} is not this deployment's CA: replace it with a CA whose certificate is in {}",
-        directory.path(AUTHORITY).display(),
+        directory.path(CA_DIRECTORY).display(),
         directory.path(CA_CERTIFICATE).display()
     );
     Ok(())

@@ -7,7 +7,7 @@ use std::path::Path;
 use ::backup::StorageSettings;
 use anyhow::Context;
 
-use super::deployment::{BACKUP_SECRETS, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
+use super::deployment::{BACKUP_SECRETS_DIRECTORY, Deployment, DeploymentDirectory, Platform, STORAGE_ENV};
 use super::settings_file::quoted;
 
 /// The storage variables whose values are files to deploy. Token files are excluded, because the platform supplies and
@@ -24,7 +24,7 @@ const FILE_VARIABLES: [&str; 6] = [
 /// settings and restarts the processes that use them.
 const COPY_PREFIX: &str = "storage-file-";
 
-pub(super) struct Storage {
+pub(super) struct DeploymentStorage {
     pub(super) settings: StorageSettings,
     /// The settings that `--backup-env` has replaced in this run.
     replaced: Option<StorageSettings>,
@@ -32,7 +32,7 @@ pub(super) struct Storage {
     contents: BTreeMap<&'static str, String>,
 }
 
-impl Storage {
+impl DeploymentStorage {
     /// Reads the file of `--backup-env`, or else the settings that an earlier run stored in the directory.
     pub(super) fn read(directory: &Path, given: Option<&Path>, deployment: &Deployment) -> anyhow::Result<Self> {
         let stored = directory.join(STORAGE_ENV);
@@ -53,7 +53,7 @@ impl Storage {
             let source = match copy {
                 _ if given.is_some() && (path.exists() || path.is_relative()) => path.to_owned(),
                 // the directory may have moved since the copy was made
-                Some(name) => directory.join(BACKUP_SECRETS).join(name),
+                Some(name) => directory.join(BACKUP_SECRETS_DIRECTORY).join(name),
                 None => continue,
             };
             let unreadable = || format!("reading {}: correct {variable}, and pass --backup-env", source.display());
@@ -64,8 +64,8 @@ impl Storage {
 
     /// Stores the settings with the paths of this machine, so that the operator's own commands can load them.
     pub(super) fn save(&self, directory: &DeploymentDirectory) -> anyhow::Result<()> {
-        self.write_files(directory, BACKUP_SECRETS)?;
-        directory.write(STORAGE_ENV, &self.text(&directory.path(BACKUP_SECRETS).to_string_lossy()))
+        self.write_files(directory, BACKUP_SECRETS_DIRECTORY)?;
+        directory.write(STORAGE_ENV, &self.text(&directory.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy()))
     }
 
     /// The names and contents of the files to deploy.

@@ -38,14 +38,14 @@ impl Operator {
 
     /// Runs `init` with the options in `line` at the time `now`. `A`, `B` and `C` in the list of governors are replaced
     /// by test keys.
-    fn init_at(&self, line: &str, now: SystemTime) -> anyhow::Result<Written> {
+    fn init_at(&self, line: &str, now: SystemTime) -> anyhow::Result<InitSummary> {
         let key = |seed| Key::from_seed([seed; 32]).party().to_string();
         let line = line.replace("A,", &format!("{},", key(1))).replace(",B", &format!(",{}", key(2)));
         let line = format!("init {}", line.replace(",C", &format!(",{}", key(3))));
         write(&self.path(""), &CommandLine::try_parse_from(line.split_whitespace())?.options, now)
     }
 
-    fn init(&self, line: &str) -> Written {
+    fn init(&self, line: &str) -> InitSummary {
         self.init_at(line, SystemTime::now()).unwrap()
     }
 
@@ -65,13 +65,13 @@ impl Operator {
     }
 }
 
-const COMPOSE: &str = "--platform compose --governors A,B,C --backups s3://bucket/venue";
-const HELM: &str = "--platform helm --nodes 5 --governors A,B,C --backups volume";
-const PACKAGE: &str = "--platform package --hosts a,b,c --governors A,B,C --backups /var/lib/seriatim/backups";
+const COMPOSE_OPTIONS: &str = "--platform compose --governors A,B,C --backups s3://bucket/venue";
+const HELM_OPTIONS: &str = "--platform helm --nodes 5 --governors A,B,C --backups volume";
+const PACKAGE_OPTIONS: &str = "--platform package --hosts a,b,c --governors A,B,C --backups /var/lib/seriatim/backups";
 
 #[test]
 fn repeating_init_changes_no_file_even_after_the_offline_files_have_left() {
-    for line in [COMPOSE, HELM, PACKAGE] {
+    for line in [COMPOSE_OPTIONS, HELM_OPTIONS, PACKAGE_OPTIONS] {
         let operator = Operator::new();
         assert_eq!(operator.init(line).directory.offline_files().len(), 2);
         let authority = operator.read("offline/authority/ca.key");
@@ -92,7 +92,7 @@ fn repeating_init_changes_no_file_even_after_the_offline_files_have_left() {
 
 #[test]
 fn two_deployments_never_share_a_ledger_name() {
-    let [one, other] = [(); 2].map(|()| Operator::new().init(COMPOSE).directory.deployment.ledger);
+    let [one, other] = [(); 2].map(|()| Operator::new().init(COMPOSE_OPTIONS).directory.deployment.ledger);
     assert!(one.starts_with("venue-") && one != other);
 }
 
@@ -130,11 +130,11 @@ fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
     let operator = Operator::new();
     fs::create_dir(operator.path("")).unwrap();
     fs::write(operator.path("notes.txt"), "mine").unwrap();
-    assert!(operator.refusal(COMPOSE).contains("new or empty directory"));
+    assert!(operator.refusal(COMPOSE_OPTIONS).contains("new or empty directory"));
     fs::remove_file(operator.path("notes.txt")).unwrap();
-    operator.init(COMPOSE);
+    operator.init(COMPOSE_OPTIONS);
     let files = operator.files();
-    for line in [HELM, "--name other", "--no-tls"] {
+    for line in [HELM_OPTIONS, "--name other", "--no-tls"] {
         assert!(operator.refusal(line).contains("cannot change"), "{line}");
     }
     assert!(operator.files() == files);
@@ -147,7 +147,7 @@ fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
 fn missing_credentials_and_settings_that_files_cannot_apply_are_pointed_out() {
     let operator = Operator::new();
     let warns = |line, words: &str| operator.init(line).warnings.iter().any(|warning| warning.contains(words));
-    assert!(warns(COMPOSE, "AWS_ACCESS_KEY_ID"));
+    assert!(warns(COMPOSE_OPTIONS, "AWS_ACCESS_KEY_ID"));
     assert!(!warns("--keep-history 1day", "has not changed"));
     assert!(!warns("--node-ids 1,2,4", "has not changed"));
     assert!(warns("--keep-history 30days", "has not changed"));
@@ -156,14 +156,14 @@ fn missing_credentials_and_settings_that_files_cannot_apply_are_pointed_out() {
 #[test]
 fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_replaced() {
     let operator = Operator::new();
-    operator.init(COMPOSE);
+    operator.init(COMPOSE_OPTIONS);
     let keys =
         |operator: &Operator| operator.files().into_iter().filter(|(path, _)| path.extension() == Some("key".as_ref()));
     let before: Vec<_> = keys(&operator).collect();
     for file in ["deployment.toml", "compose.env", "operator.env"] {
         fs::remove_file(operator.path(file)).unwrap();
     }
-    operator.init(COMPOSE);
+    operator.init(COMPOSE_OPTIONS);
     assert!(keys(&operator).eq(before));
     fs::remove_file(operator.path(deployment::BACKUP_KEY)).unwrap();
     assert!(operator.refusal("").contains("backup.key is missing"));
@@ -172,8 +172,8 @@ fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_r
 #[test]
 fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
     let (operator, other) = (Operator::new(), Operator::new());
-    operator.init(COMPOSE);
-    other.init(COMPOSE);
+    operator.init(COMPOSE_OPTIONS);
+    other.init(COMPOSE_OPTIONS);
     let (old_key, late) = (operator.read("secrets/tls/node-1/tls.key"), SystemTime::now() + 340 * DAY);
     let refusal = || operator.init_at("", late).err().unwrap().to_string();
     let safe = operator.0.path().join("safe");
@@ -193,8 +193,8 @@ fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
 #[test]
 fn the_ca_can_be_replaced_while_both_are_trusted() {
     let (operator, other) = (Operator::new(), Operator::new());
-    operator.init(PACKAGE);
-    other.init(PACKAGE);
+    operator.init(PACKAGE_OPTIONS);
+    other.init(PACKAGE_OPTIONS);
     let (old, new) = (operator.read("ca.crt"), other.read("ca.crt"));
     fs::write(operator.path("ca.crt"), format!("{old}{new}")).unwrap();
     assert!(operator.init("").issued.is_empty());
@@ -211,7 +211,7 @@ fn the_ca_can_be_replaced_while_both_are_trusted() {
 #[test]
 fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
     let operator = Operator::new();
-    operator.init(PACKAGE);
+    operator.init(PACKAGE_OPTIONS);
     let node = || {
         let settings: NodeSettings = toml::from_str(&operator.read("hosts/b/node.toml")).unwrap();
         NodeConfig::try_from(settings).unwrap()
@@ -231,7 +231,7 @@ fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
 #[test]
 fn only_declined_protections_count_as_accepted() {
     let accepted = |line| Operator::new().init(line).directory.deployment.accepted().count();
-    assert_eq!(accepted(COMPOSE), 0);
+    assert_eq!(accepted(COMPOSE_OPTIONS), 0);
     assert_eq!(accepted("--platform package --hosts a,b,c --no-tls --no-governors --no-prover --no-backups"), 4);
 }
 
@@ -248,7 +248,7 @@ fn the_chart_gets_the_image_and_the_port_of_the_storage() {
 #[test]
 fn new_node_ids_end_the_formation_period_and_keep_the_operators_helm_values() {
     let operator = Operator::new();
-    operator.init(HELM);
+    operator.init(HELM_OPTIONS);
     let values = operator.read("values.yaml");
     assert!(values.contains("initialize: true\n") && values.contains("egressPorts: []\n"), "{values}");
     fs::write(operator.path("overrides.yaml"), "ipv6: true\n").unwrap();
@@ -264,7 +264,7 @@ fn new_node_ids_end_the_formation_period_and_keep_the_operators_helm_values() {
 #[test]
 fn hosts_join_and_leave_without_moving_the_prover_or_forming_a_cluster() {
     let operator = Operator::new();
-    let mut directory = operator.init(PACKAGE).directory;
+    let mut directory = operator.init(PACKAGE_OPTIONS).directory;
     directory.deployment.is_formed = true;
     directory.save().unwrap();
     operator.init("--hosts a,b,c,d,e");

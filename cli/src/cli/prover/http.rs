@@ -22,13 +22,13 @@ use super::metrics::ProverMetrics;
 use super::peer::PeerStatus;
 
 /// A function that opens the prover's newest checkpoint before a given batch, if there is one.
-type ReplayCopies = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
+type CheckpointOpener = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>> + Send + Sync>;
 
 /// Builds the prover's HTTP routes. `ledger` is used to check whether the ledger is private, which restricts checkpoint
 /// downloads.
 pub(super) fn router(
     metrics: impl Fn() -> ProverMetrics + Clone + Send + Sync + 'static,
-    copies: ReplayCopies,
+    copies: CheckpointOpener,
     ledger: LedgerClient,
     health: HealthMonitor,
     status: Router,
@@ -60,14 +60,14 @@ pub(super) fn status_router(
 
 /// Opens the newest checkpoint before the batch `before`. Also returns its length in bytes, unless the checkpoint is
 /// streamed through a pipe.
-fn newest_copy(copies: &ReplayCopies, before: u64) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
+fn newest_copy(copies: &CheckpointOpener, before: u64) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
     let Some(copy) = copies(before)? else { return Ok(None) };
     let metadata = copy.metadata()?;
     Ok(Some((metadata.is_file().then_some(metadata.len()), copy)))
 }
 
 async fn replay_copy(
-    State((copies, ledger)): State<(ReplayCopies, LedgerClient)>,
+    State((copies, ledger)): State<(CheckpointOpener, LedgerClient)>,
     request: HttpRequest,
 ) -> Result<Response, HttpFailure> {
     let peer = peer_of(request.extensions());
@@ -134,7 +134,7 @@ mod tests {
         let path = directory.path().join("copy");
         let whole: Vec<u8> = (0..3_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (found, missing) = (path.clone(), directory.path().to_owned());
-        let copies: [(ReplayCopies, u16); 3] = [
+        let copies: [(CheckpointOpener, u16); 3] = [
             (Arc::new(move |_| std::fs::File::open(&found).map(Some)), 200),
             (Arc::new(|_| Ok(None)), 404),
             (Arc::new(move |_| std::fs::File::open(missing.join("gone")).map(Some)), 500),

@@ -9,7 +9,7 @@ use super::settings::ProverConfig;
 
 /// The inventory entry that records that the prover's key was created. It is stored in the data directory, because the
 /// key file's whole volume may be lost.
-const KEY_ENTRY: &str = "prover key";
+const KEY_INVENTORY_ENTRY: &str = "prover key";
 
 pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
     let inventory = Inventory::in_directory(&config.data_dir);
@@ -20,9 +20,11 @@ pub(super) fn prover_key(config: &ProverConfig) -> anyhow::Result<SigningKey> {
     };
     // Earlier releases wrote no inventory, so a used data directory also shows that a key existed.
     let key = file.open(|| {
-        Ok(file.is_recorded()? || inventory.entries()?.contains(KEY_ENTRY) || is_used_directory(&config.data_dir))
+        Ok(file.is_recorded()?
+            || inventory.entries()?.contains(KEY_INVENTORY_ENTRY)
+            || is_used_directory(&config.data_dir))
     })?;
     file.record();
-    inventory.record(KEY_ENTRY)?;
+    inventory.record(KEY_INVENTORY_ENTRY)?;
     Ok(key)
 }

@@ -19,7 +19,7 @@ use crate::cli::http::{self, ServerTrust};
 
 /// A checkpoint download fails after this long without data, and has no overall limit. The timeout allows the peer to
 /// load the checkpoint from disk first.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The response to `GET /v1/prover`.
@@ -45,7 +45,7 @@ impl PeerProver {
     }
 
     async fn get(&self, path: &str) -> anyhow::Result<Incoming> {
-        let trust = self.tls.as_ref().map_or(ServerTrust::Anybody, ServerTrust::Prover);
+        let trust = self.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::Prover);
         let (head, body) =
             http::open(trust, &self.address, Request::get(path).body(Full::default())?).await?.into_parts();
         if !head.status.is_success() {
@@ -75,7 +75,7 @@ impl CheckpointSource for PeerProver {
     }
 
     fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, std::io::Result<()>> {
-        self.save_checkpoint(before, file, SILENCE_MAX)
+        self.save_checkpoint(before, file, DOWNLOAD_IDLE_TIMEOUT)
             .map_err(|fault| std::io::Error::other(format!("{fault:#}")))
             .boxed()
     }

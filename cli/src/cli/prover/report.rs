@@ -27,7 +27,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 pub(in crate::cli) const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The initial and the maximum pause between probes of the peers and the archive. Early pauses are short, because those
 /// start at about the same time as the prover.
-const PROBE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const PROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 pub(super) struct Reporter {
     pub(super) cluster: String,
@@ -71,17 +71,17 @@ impl Reporter {
 
     async fn keep_probing(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
         recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
-        let mut pause = PROBE_PAUSE.0;
+        let mut pause = PROBE_BACKOFF.0;
         loop {
             // Skip the probe if the ledger is unreachable, which a separate health condition reports.
             if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
                 let found = self.probe(&coverage).await;
                 let problems = found.recovery_problems.join("; ");
                 let had_problems = !recovery.send_replace(found).recovery_problems.is_empty();
-                if !problems.is_empty() && (!had_problems || pause == PROBE_PAUSE.0) {
+                if !problems.is_empty() && (!had_problems || pause == PROBE_BACKOFF.0) {
                     tracing::warn!(problems, "this prover might not recover from the loss of its disk");
                 }
-                pause = PROBE_PAUSE.1.min(pause + PROBE_PAUSE.0);
+                pause = PROBE_BACKOFF.1.min(pause + PROBE_BACKOFF.0);
             }
             sleep(pause).await;
         }

@@ -20,7 +20,7 @@ use proto::ProblemKind;
 use tokio::time::timeout;
 
 use super::supply::supplies;
-use super::trust::{TrustArguments, Trusted};
+use super::trust::{TrustArguments, TrustContext};
 use crate::cli::backups::archive_failed;
 use crate::cli::endpoints::Endpoints;
 use crate::cli::evidence::{EvidenceWriter, save_replay, start_replay};
@@ -28,7 +28,7 @@ use crate::cli::progress;
 use crate::cli::trust::print_fault;
 
 use archived::{ArchiveArguments, SavedAudit};
-use summary::{RecordFindings, Summary};
+use summary::{AuditSummary, CoverageFindings};
 
 /// Audit a ledger: replay its history and verify the provers' attestations
 ///
@@ -109,7 +109,7 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
 }
 
 impl LedgerArguments {
-    async fn audit(&self) -> anyhow::Result<Summary> {
+    async fn audit(&self) -> anyhow::Result<AuditSummary> {
         let mut trusted = self.trust.load()?;
         let archive = self.archive.source.open().await?;
         let client = self.client(trusted.cluster()).await?.with_archive(archive.clone());
@@ -157,8 +157,8 @@ impl LedgerArguments {
 
         let supplies =
             if report.audit.signed { supplies(&report.replay, &client, &options.nodes).await } else { Vec::new() };
-        let record = RecordFindings { archive, coverage: client.coverage(Consistency::Local).await? };
-        Ok(Summary::new(trusted, update, options, start_batch, report, supplies, record))
+        let record = CoverageFindings { archive, coverage: client.coverage(Consistency::Local).await? };
+        Ok(AuditSummary::new(trusted, update, options, start_batch, report, supplies, record))
     }
 
     /// Connects to the given endpoints, with the other cluster members that they report as fallbacks.
@@ -167,12 +167,12 @@ impl LedgerArguments {
         let is_given =
             |address: &String| self.endpoints.addresses.iter().any(|given| given.rsplit("://").next() == Some(address));
         let others = members.into_iter().map(|member| member.address).filter(|address| !is_given(address));
-        Ok(self.endpoints.client()?.ledger(cluster).fallback_endpoints(others.take(MEMBERS_MAX)).connect()?)
+        Ok(self.endpoints.client()?.ledger(cluster).fallback_endpoints(others.take(FALLBACK_MEMBERS_MAX)).connect()?)
     }
 
     /// Builds the audit options. By default, the range runs from the checkpoint to the newest batch. With provers, the
     /// range ends at the last batch that enough provers have attested, because newer batches may not be attested yet.
-    async fn options(&self, trusted: &Trusted, start_batch: u64, client: &Client) -> anyhow::Result<AuditOptions> {
+    async fn options(&self, trusted: &TrustContext, start_batch: u64, client: &Client) -> anyhow::Result<AuditOptions> {
         let first_batch = self.from.unwrap_or(start_batch + 1);
         let mut options = trusted.audit_options(client, first_batch).await?;
         if self.to.is_some() {
@@ -193,7 +193,7 @@ async fn check_copy(client: &Client, archive: Option<&dyn LogArchive>, end: &Fro
         return Ok(());
     }
     let live = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
-    let record = match (timeout(COPY_TIMEOUT, live).await.ok().flatten(), archive) {
+    let record = match (timeout(CHECKPOINT_BATCH_TIMEOUT, live).await.ok().flatten(), archive) {
         (None, Some(archive)) => archive.batches(end.batch).await?.into_iter().next(),
         (live, _) => live,
     };
@@ -208,10 +208,10 @@ async fn check_copy(client: &Client, archive: Option<&dyn LogArchive>, end: &Fro
 }
 
 /// How long a node may take to send the batch at which a checkpoint ends.
-const COPY_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECKPOINT_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of node-reported members to use as fallback endpoints. Each member may cost a timeout.
-const MEMBERS_MAX: usize = 16;
+const FALLBACK_MEMBERS_MAX: usize = 16;
 
 /// Adds advice if the first batches have been pruned.
 fn with_advice(fault: AuditFault) -> anyhow::Error {

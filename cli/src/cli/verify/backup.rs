@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use ::node::backup::{Backup, BackupFault, Contents};
+use ::node::backup::{Backup, BackupContents, BackupFault};
 use anyhow::{bail, ensure};
 use clap::Args;
 use client::trust::{HeadComparison, TrustFile};
@@ -11,7 +11,7 @@ use ledger::Head;
 use serde_json::json;
 
 use super::read;
-use super::trust::{TakenOnTrust, TrustFileArgument};
+use super::trust::{TrustAssumptions, TrustFileArgument};
 use crate::cli::backups::{RecoveryArguments, failed, time_of};
 use crate::cli::progress;
 use crate::cli::trust::{check_name, print_fault};
@@ -124,7 +124,7 @@ fn verify(
     arguments: &VerifyBackupArguments,
     known_head: Option<Head>,
     trusted: Option<(String, Head)>,
-) -> Result<(Backup, Contents, bool), BackupFault> {
+) -> Result<(Backup, BackupContents, bool), BackupFault> {
     let (name, newest) = trusted.unzip();
     if let Some(cluster) = name.as_ref().or(arguments.cluster.as_ref()) {
         backup.require_ledger(cluster)?;
@@ -139,11 +139,11 @@ fn verify(
 fn taken_on_trust(
     file: Option<&TrustFile>,
     given: Option<Head>,
-    contents: &Contents,
+    contents: &BackupContents,
     has_head: bool,
-) -> anyhow::Result<TakenOnTrust> {
+) -> anyhow::Result<TrustAssumptions> {
     let head = &contents.head;
-    let mut taken = TakenOnTrust::default();
+    let mut taken = TrustAssumptions::default();
     let mut compared = given.map(|given| given.batch);
     if given.is_some() {
         taken.add("that the head passed as --head is genuine (its signatures were not checked)");
@@ -181,7 +181,7 @@ fn taken_on_trust(
     Ok(taken)
 }
 
-fn summary(backup: &Backup, contents: &Contents) -> String {
+fn summary(backup: &Backup, contents: &BackupContents) -> String {
     let (manifest, head) = (backup.manifest(), &contents.head);
     let origin = manifest.origin();
     let used: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();

@@ -15,7 +15,7 @@ use ledger::{Head, Party};
 use serde_json::json;
 
 use super::read;
-use super::trust::{TakenOnTrust, TrustFileArgument};
+use super::trust::{TrustAssumptions, TrustFileArgument};
 use crate::cli::evidence::{EvidenceFile, start_replay};
 
 /// Verify a prover's attestation for a range of batches
@@ -54,7 +54,7 @@ pub(crate) struct AttestationArguments {
 
 pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<ExitCode> {
     let AttestationFile { attestation, number, .. } = read(&arguments.file, "attestation", AttestationFile::read)?;
-    let mut taken = TakenOnTrust::default();
+    let mut taken = TrustAssumptions::default();
     if let Some(number) = number {
         taken.add(format!(
             "that this is attestation number {number} of the ledger (the number in the file is not signed)"
@@ -176,7 +176,7 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
 
 /// Checks that the trust file trusts the attestation's prover as of the last attested batch, and that the attested
 /// history does not conflict with the trust file's newest head.
-fn check_against(file: &TrustFile, attestation: &Attestation, taken: &mut TakenOnTrust) -> anyhow::Result<()> {
+fn check_against(file: &TrustFile, attestation: &Attestation, taken: &mut TrustAssumptions) -> anyhow::Result<()> {
     let (trust, statement, prover) = (file.trust(), &attestation.findings.statement, &attestation.prover);
     let Frontier { batch, next: size, log_root, unspent, log_time, epoch, .. } = statement.after;
     let end =

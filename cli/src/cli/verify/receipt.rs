@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::content_of;
 use super::expectation::ExpectationArguments;
-use super::trust::{TrustArguments, Trusted};
+use super::trust::{TrustArguments, TrustContext};
 use super::verdict::{FileReport, refusal};
 
 /// Verify a receipt and print what it proves
@@ -72,7 +72,7 @@ fn checked(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<any
 }
 
 /// Adds the JSON fields that are printed for both valid and invalid receipts.
-fn describe(view: &mut Value, receipt: &Receipt, trusted: &mut Trusted) {
+fn describe(view: &mut Value, receipt: &Receipt, trusted: &mut TrustContext) {
     view["record"] = json::record(&receipt.record);
     view["head"] = json::head(&receipt.head.head);
     if let Ok(nodes) = trusted.nodes(&receipt.head) {

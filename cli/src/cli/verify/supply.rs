@@ -22,7 +22,7 @@ enum Decimals {
     /// Enough trusted nodes have signed the asset's description.
     Signed(u8),
     /// A node reported the decimals, but too few trusted nodes signed them.
-    Claimed(u8),
+    Unverified(u8),
     /// The node has no description of the asset, or no node responded.
     Unknown,
 }
@@ -48,11 +48,11 @@ async fn decimals_of(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -
         Ok(Some(signed)) if (signed.first.cluster, signed.first.description.asset) == (nodes.cluster, *asset) => {
             let decimals = signed.first.description.decimals;
             let is_signed = signed.signers_among(&nodes.keys) >= nodes.required.max(1);
-            if is_signed { Decimals::Signed(decimals) } else { Decimals::Claimed(decimals) }
+            if is_signed { Decimals::Signed(decimals) } else { Decimals::Unverified(decimals) }
         }
         // Earlier releases do not sign asset descriptions.
         Ok(Some(_)) | Err(_) => match client.description(asset, Consistency::Linearizable).await {
-            Ok(Some(description)) => Decimals::Claimed(description.decimals),
+            Ok(Some(description)) => Decimals::Unverified(description.decimals),
             Ok(None) | Err(_) => Decimals::Unknown,
         },
     }
@@ -60,12 +60,12 @@ async fn decimals_of(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -
 
 impl AssetSupply {
     pub(super) const fn has_claimed_decimals(&self) -> bool {
-        matches!(self.decimals, Decimals::Claimed(_))
+        matches!(self.decimals, Decimals::Unverified(_))
     }
 
     const fn decimals(&self) -> Option<u8> {
         match self.decimals {
-            Decimals::Signed(decimals) | Decimals::Claimed(decimals) => Some(decimals),
+            Decimals::Signed(decimals) | Decimals::Unverified(decimals) => Some(decimals),
             Decimals::Unknown => None,
         }
     }

@@ -68,12 +68,12 @@ pub(super) struct TrustArguments {
 
 /// The keys that a verification trusts, and the unverified assumptions that it has made so far.
 #[derive(Debug)]
-pub(super) struct Trusted {
+pub(super) struct TrustContext {
     source: TrustSource,
     /// The number of node signatures that the flags require. This can only raise the threshold of `source`.
     nodes_required: usize,
     provers_required: usize,
-    taken: TakenOnTrust,
+    taken: TrustAssumptions,
 }
 
 #[derive(Debug)]
@@ -90,8 +90,8 @@ impl TrustArguments {
         Ok(())
     }
 
-    pub(super) fn load(&self) -> anyhow::Result<Trusted> {
-        let (mut taken, require) = (TakenOnTrust::default(), self.require.or(self.require_nodes));
+    pub(super) fn load(&self) -> anyhow::Result<TrustContext> {
+        let (mut taken, require) = (TrustAssumptions::default(), self.require.or(self.require_nodes));
         let source = match self.file.open(!self.node_keys.is_empty())? {
             Some(file) => {
                 check_name(file.trust(), self.cluster.as_deref())?;
@@ -119,11 +119,11 @@ impl TrustArguments {
             }
         };
         let (nodes_required, provers_required) = (require.unwrap_or(0), self.require_provers.unwrap_or(0));
-        Ok(Trusted { source, nodes_required, provers_required, taken })
+        Ok(TrustContext { source, nodes_required, provers_required, taken })
     }
 }
 
-impl Trusted {
+impl TrustContext {
     /// The ledger's name.
     pub(super) fn name(&self) -> &str {
         match &self.source {
@@ -294,9 +294,9 @@ impl Trusted {
 
 /// The assumptions that a verification relied on without checking them.
 #[derive(Debug, Default)]
-pub(super) struct TakenOnTrust(Vec<String>);
+pub(super) struct TrustAssumptions(Vec<String>);
 
-impl TakenOnTrust {
+impl TrustAssumptions {
     pub(super) fn add(&mut self, clause: impl Into<String>) {
         let clause = clause.into();
         if !self.0.contains(&clause) {

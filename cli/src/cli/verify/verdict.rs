@@ -17,10 +17,10 @@ use ledger::{AssetType, EventKind, Head, Leg, Party, Quantity, RecordedOutcome, 
 use serde_json::{Value, json};
 
 use super::expectation::ExpectationArguments;
-use super::trust::Trusted;
-use crate::cli::naming::Naming;
+use super::trust::TrustContext;
+use crate::cli::naming::NameFormatter;
 
-impl KeySource for Trusted {
+impl KeySource for TrustContext {
     fn nodes_for(&mut self, head: &SignedHead) -> Result<TrustedNodes, String> {
         self.nodes(head).map_err(|fault| format!("{fault:#}"))
     }
@@ -40,7 +40,7 @@ impl KeySource for Trusted {
 }
 
 /// Builds the error that explains why a receipt or a proof is invalid.
-pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &Trusted) -> anyhow::Error {
+pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &TrustContext) -> anyhow::Error {
     let why = if let InvalidFile::Transaction {
         fault: InvalidProof::Receipt(ReceiptFault::OtherLedger { .. }), ..
     } = fault
@@ -62,7 +62,7 @@ pub(super) struct FileReport<'a> {
     file: &'a VerifiedFile,
     arguments: &'a ExpectationArguments,
     book: &'a AddressBook,
-    naming: Naming,
+    naming: NameFormatter,
     /// The settlements that the verdict is about.
     shown: Vec<&'a ProvedSettlement>,
     unmet: Option<UnmetExpectation>,
@@ -86,7 +86,7 @@ impl<'a> FileReport<'a> {
         );
         let lacks_transaction = file.transactions.iter().any(|it| it.transaction.is_none());
         let shown = file.select(expectation).map_err(|why| unexpected(&why, lacks_transaction))?;
-        let (naming, unmet) = (Naming::with_book(book), file.expect(expectation).err());
+        let (naming, unmet) = (NameFormatter::with_book(book), file.expect(expectation).err());
         Ok(Self { file, arguments, book, naming, shown, unmet })
     }
 
@@ -104,7 +104,7 @@ impl<'a> FileReport<'a> {
 
     /// Prints the report, as JSON added to `view` if that is given, and otherwise as text. Fails if the expectation is
     /// not met.
-    pub(super) fn finish(self, trusted: &mut Trusted, view: Option<Value>) -> anyhow::Result<ExitCode> {
+    pub(super) fn finish(self, trusted: &mut TrustContext, view: Option<Value>) -> anyhow::Result<ExitCode> {
         self.note_trust(trusted);
         let lacks_transaction = self.file.transactions.iter().any(|it| it.transaction.is_none());
         let unmet = self.unmet.as_ref().map(|why| unexpected(why, lacks_transaction));
@@ -123,7 +123,7 @@ impl<'a> FileReport<'a> {
         unmet.map_or(Ok(ExitCode::SUCCESS), Err)
     }
 
-    fn note_trust(&self, trusted: &mut Trusted) {
+    fn note_trust(&self, trusted: &mut TrustContext) {
         let transactions = &self.file.transactions;
         if transactions.iter().any(|it| it.provers.is_empty()) {
             trusted.also("that the nodes computed the correct outcome (no prover attestation was checked)");
@@ -152,7 +152,7 @@ impl<'a> FileReport<'a> {
         lines
     }
 
-    fn print(&self, trusted: &Trusted) {
+    fn print(&self, trusted: &TrustContext) {
         match self.shown.as_slice() {
             [] => println!("{}", self.without_settlement()),
             [only] => println!("{}", self.lines(only).join("\n  ")),

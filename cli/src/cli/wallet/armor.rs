@@ -11,7 +11,7 @@ pub(super) const ACCEPTANCE: &str = "ACCEPTANCE";
 pub(super) const REQUEST: &str = "REQUEST";
 
 /// Advice for each kind of file, shown when the file is passed to the wrong command.
-const USES: [(&str, &str); 3] = [
+const ADVICE_BY_KIND: [(&str, &str); 3] = [
     (OFFER, "an offer, which the other party must `countersign` first"),
     (ACCEPTANCE, "an acceptance: use it with `submit` or `outcome`"),
     (REQUEST, "a signing request: use it with `request sign` or `request submit`"),
@@ -55,7 +55,7 @@ pub(super) fn decode(text: &str, kind: &str, version_max: u8) -> Result<(u8, Vec
     let block = match text.split(&begin(kind)).skip(1).collect::<Vec<_>>()[..] {
         [block] => block,
         [] => {
-            return Err(match USES.iter().find(|(other, _)| text.contains(&begin(other))) {
+            return Err(match ADVICE_BY_KIND.iter().find(|(other, _)| text.contains(&begin(other))) {
                 Some((_, advice)) => format!("the file contains {advice}"),
                 None => format!("the file has no line BEGIN SERIATIM {kind}"),
             });

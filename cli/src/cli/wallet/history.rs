@@ -13,7 +13,7 @@ use ledger::{AssetType, Command, Intent, OutcomeRecord, Party, Sequence, Settlem
 use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
-use crate::cli::naming::Naming;
+use crate::cli::naming::NameFormatter;
 
 /// The change that one transaction made to a party's holdings.
 pub(super) struct HistoryEntry {
@@ -141,7 +141,7 @@ impl HistoryEntry {
         self.net.keys().copied()
     }
 
-    pub(super) fn text(&self, naming: &Naming) -> String {
+    pub(super) fn text(&self, naming: &NameFormatter) -> String {
         let Self { record, net, .. } = self;
         let moved: String = net.iter().map(|(asset, quantity)| self.movement(asset, *quantity, naming)).collect();
         let references_text: String = self
@@ -159,7 +159,7 @@ impl HistoryEntry {
         )
     }
 
-    fn movement(&self, asset: &AssetType, quantity: i128, naming: &Naming) -> String {
+    fn movement(&self, asset: &AssetType, quantity: i128, naming: &NameFormatter) -> String {
         let counterparties: Vec<String> = self.counterparties(asset).map(|party| naming.party(party)).collect();
         let direction = if quantity > 0 { "from" } else { "to" };
         let parties = if counterparties.is_empty() {

@@ -11,13 +11,13 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::history;
-use super::policy::UnknownChange;
+use super::policy::UnknownChangeOutcome;
 
 /// How long an interrupted command may take to print its result. Printing can block if the output is a full pipe.
 const PRINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a submission may take before the command prints a waiting notice. This is longer than a leader failover.
-const QUIET_SUBMISSION: Duration = Duration::from_secs(5);
+const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 /// Tracks the current stage of a write, for reporting on interruption. Clones share the state.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +65,7 @@ impl WriteProgress {
     fn report_delay(&self) {
         let progress = self.clone();
         drop(tokio::spawn(async move {
-            tokio::time::sleep(QUIET_SUBMISSION).await;
+            tokio::time::sleep(WAITING_NOTICE_DELAY).await;
             if progress.0.try_lock().is_ok_and(|stage| !matches!(*stage, WriteStage::Finished)) {
                 eprintln!("waiting: the cluster may lack a leader, or be held after a restore (see `seriatim status`)");
             }

@@ -19,12 +19,12 @@ use crate::cli::explain::with_causes;
 
 /// A private key that this command can use.
 #[derive(Clone)]
-pub(super) struct HeldKey {
+pub(super) struct AvailableKey {
     pub(super) source: KeySource,
     signer: Arc<dyn KeySigner>,
 }
 
-impl HeldKey {
+impl AvailableKey {
     pub(super) async fn open(source: KeySource) -> anyhow::Result<Self> {
         Self::open_as(source, None).await
     }
@@ -104,12 +104,12 @@ impl KeyFiles {
     }
 
     /// Opens the keys. A party file's keys may be offline, so the reasons why some are unavailable are returned as well.
-    pub(super) async fn open_keys(&self, policy: &Policy) -> anyhow::Result<(Vec<HeldKey>, String)> {
+    pub(super) async fn open_keys(&self, policy: &Policy) -> anyhow::Result<(Vec<AvailableKey>, String)> {
         let (mut keys, mut unavailable) = (Vec::new(), String::new());
         let own = uri_of(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
         let mut sources = self.stored.as_ref().map(|(_, file)| file.keys.clone()).unwrap_or_default();
         match &self.founding {
-            Ok(key) => keys.push(HeldKey { source: own, signer: Arc::new(key.clone()) }),
+            Ok(key) => keys.push(AvailableKey { source: own, signer: Arc::new(key.clone()) }),
             Err(_) if is_policy_key(&self.path) || matches!(own, KeySource::Pkcs11(_)) => sources.push(own),
             Err(_) if PartyFile::beside(&self.path) == self.path => {}
             Err(why) if self.stored.is_none() && self.sign_with.is_empty() => unavailable = format!(" ({why})"),
@@ -131,13 +131,13 @@ impl KeyFiles {
             {
                 continue;
             }
-            match HeldKey::open_as(source, public).await {
+            match AvailableKey::open_as(source, public).await {
                 Ok(key) => keys.push(key),
                 Err(fault) => unavailable += &format!(" ({})", with_causes(&fault)),
             }
         }
         for source in &self.sign_with {
-            match HeldKey::open(source.clone()).await {
+            match AvailableKey::open(source.clone()).await {
                 Err(fault) if matches!(fault.downcast_ref(), Some(PartyFileFault::Hsm(_))) => {
                     eprintln!("warning: a key is unavailable: {}", with_causes(&fault));
                     unavailable += &format!(" ({})", with_causes(&fault));
@@ -155,7 +155,7 @@ pub(super) struct Keyring {
     files: KeyFiles,
     pub(super) status: PolicyStatus,
     /// The keys that could be opened. A key may appear more than once.
-    pub(super) held: Vec<HeldKey>,
+    pub(super) held: Vec<AvailableKey>,
     /// The reasons why other keys could not be opened, formatted to be appended to an error message.
     pub(super) unavailable: String,
     /// The change that the party file recorded as unfinished when the command started, unless the ledger was restored since.
@@ -226,7 +226,7 @@ impl Keyring {
     }
 
     /// The available keys that satisfy a condition, each once. Key files come first, because they need no login.
-    pub(super) fn matching(&self, wanted: impl Fn(&PublicKey) -> bool) -> Vec<HeldKey> {
+    pub(super) fn matching(&self, wanted: impl Fn(&PublicKey) -> bool) -> Vec<AvailableKey> {
         let mut seen = BTreeSet::new();
         let mut keys = self.held.clone();
         keys.sort_by_key(|key| key.source.is_in_hsm());
@@ -235,7 +235,7 @@ impl Keyring {
     }
 
     /// Whether the key comes from `--key` or its party file, and not only from `--sign-with`.
-    pub(super) fn is_own(&self, key: &HeldKey) -> bool {
+    pub(super) fn is_own(&self, key: &AvailableKey) -> bool {
         self.party_file().keys.iter().any(|listed| listed.is_same(&key.source))
     }
 
@@ -327,7 +327,7 @@ impl Keyring {
 
     /// Durably lists these keys in the party file, with the marker secret if the founding key is available.
     /// `pending_change` is the change that is about to be submitted or prepared.
-    pub(super) async fn save(&mut self, keys: &[HeldKey], started: Option<&PolicyChange>) -> anyhow::Result<()> {
+    pub(super) async fn save(&mut self, keys: &[AvailableKey], started: Option<&PolicyChange>) -> anyhow::Result<()> {
         let (party, mut secret) = (self.party(), self.party_file().marker_secret);
         if secret.is_none() && self.held.iter().any(|key| key.public() == PublicKey::from(party)) {
             secret = match self.client.marker_secret(&*self.signer()).await {

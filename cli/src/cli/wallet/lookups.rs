@@ -16,7 +16,7 @@ use proto::Problem;
 use serde_json::json;
 
 use super::history;
-use crate::cli::naming::Naming;
+use crate::cli::naming::NameFormatter;
 use crate::cli::output::refuse_key_file;
 
 pub(super) async fn transaction(client: &Client, id: &TransactionId) -> anyhow::Result<ExitCode> {
@@ -58,7 +58,7 @@ pub(super) async fn find(
             json!({ "status": status, "event": json::event(&event), "time": history::time(head.log_time) })
         );
     } else {
-        let naming = Naming::of(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
+        let naming = NameFormatter::of(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
         println!(
             "{status}\n{} at {}, {}: {}",
             event.transaction,

@@ -24,7 +24,7 @@ use proto::problem::Retry;
 use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
-use super::keyring::HeldKey;
+use super::keyring::AvailableKey;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::WalletSession;
 use crate::cli::explain::with_causes;
@@ -40,14 +40,14 @@ pub(super) use show::{action_text, duration_text, query, warn_of_recovery};
 
 /// The minimum and maximum pause between the batches with which `complete --wait` advances log time. The recovery delay
 /// needs at least one batch per hour to keep running.
-const WAIT_STEP_MIN: Duration = Duration::from_millis(200);
-const WAIT_STEP_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
+const RECOVERY_POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The error of a policy change that may have committed.
 #[derive(Debug)]
-pub(super) struct UnknownChange;
+pub(super) struct UnknownChangeOutcome;
 
-impl std::fmt::Display for UnknownChange {
+impl std::fmt::Display for UnknownChangeOutcome {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .write_str("the policy change may have committed, so keep all key files and run the same command again")
@@ -61,7 +61,7 @@ pub(super) struct ChangeSummary {
     is_earlier: bool,
     /// The policy version that the owner has set with this command.
     approved: Option<u64>,
-    new_key: Option<HeldKey>,
+    new_key: Option<AvailableKey>,
     withdraws: bool,
     warnings: Vec<String>,
 }
@@ -143,7 +143,7 @@ impl WalletSession {
                 });
                 bar.set_length(*total);
                 bar.set_position(total.saturating_sub(remaining.as_secs()));
-                tokio::time::sleep(remaining.clamp(WAIT_STEP_MIN, WAIT_STEP_MAX)).await;
+                tokio::time::sleep(remaining.clamp(RECOVERY_POLL_INTERVAL_MIN, RECOVERY_POLL_INTERVAL_MAX)).await;
             }
             let advanced = async {
                 self.client.advance_log_time().await?;
@@ -225,7 +225,7 @@ impl WalletSession {
     async fn change(
         &mut self,
         SignedPolicyChange { change, .. }: SignedPolicyChange,
-        mut added: Vec<HeldKey>,
+        mut added: Vec<AvailableKey>,
         mut summary: ChangeSummary,
     ) -> anyhow::Result<ExitCode> {
         let is_recovery = matches!(change.action, PolicyAction::StartRecovery { .. });
@@ -265,7 +265,7 @@ impl WalletSession {
     }
 
     /// The risks of a new policy that an offline signer cannot see.
-    async fn local_risks(&self, policy: &Policy, added: &[HeldKey]) -> anyhow::Result<Vec<String>> {
+    async fn local_risks(&self, policy: &Policy, added: &[AvailableKey]) -> anyhow::Result<Vec<String>> {
         let mut risks = Vec::new();
         if self.keys.status.pending_recovery().is_some() {
             risks.push("this change cancels the pending recovery".to_owned());
@@ -408,5 +408,5 @@ async fn submit(client: &Client, signed: &SignedPolicyChange) -> anyhow::Result<
         Err(problem) => problem.with_unknown_outcome(),
         Ok(other) => Problem::new(ProblemKind::OutcomeUnknown, format!("{other:?}")),
     };
-    Err(anyhow::Error::new(problem).context(UnknownChange))
+    Err(anyhow::Error::new(problem).context(UnknownChangeOutcome))
 }

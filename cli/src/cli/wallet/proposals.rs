@@ -11,7 +11,7 @@ use proto::Problem;
 use serde_json::Value;
 
 use super::history;
-use crate::cli::naming::Naming;
+use crate::cli::naming::NameFormatter;
 
 /// Lists the open proposals that name this party. Expired ones come last, with the command that returns their funds.
 pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_json: bool) -> anyhow::Result<ExitCode> {
@@ -36,7 +36,7 @@ pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_j
         println!("{}", all.iter().map(shown).collect::<Value>());
     } else {
         let assets = all.iter().flat_map(|proposal| &proposal.terms.legs).map(|leg| leg.asset);
-        let naming = Naming::of(client, book, assets).await?;
+        let naming = NameFormatter::of(client, book, assets).await?;
         all.iter().for_each(|proposal| print(party, proposal, given(proposal), &naming, log_time));
     }
     if all.is_empty() && !as_json {
@@ -69,7 +69,7 @@ fn print(
     own: Party,
     proposal: &Proposal,
     references: &[(Party, SettlementReference)],
-    naming: &Naming,
+    naming: &NameFormatter,
     log_time: LogTime,
 ) {
     let terms = proposal.terms.id();

@@ -28,7 +28,7 @@ use super::policy::ChangeSummary;
 use super::session::{WalletSession, confirm};
 use crate::cli::text::CommandOutput;
 
-use review::{Review, ReviewArguments};
+use review::{ReviewArguments, ReviewContext};
 
 pub(super) use file::{RequestedOperation, SigningRequest};
 
@@ -73,7 +73,7 @@ pub(in crate::cli) fn read_signed_change(path: &Path) -> anyhow::Result<SignedPo
 pub(super) async fn sign(
     file: &Path,
     mut request: SigningRequest,
-    mut review: Review,
+    mut review: ReviewContext,
     files: &KeyFiles,
     is_confirmed: bool,
     as_json: bool,
@@ -113,7 +113,7 @@ pub(super) fn merge(file: &Path, copies: &[PathBuf], book: &Path, as_json: bool)
         request.merge(SigningRequest::read(copy)?).with_context(|| format!("{} cannot be merged", copy.display()))?;
     }
     request.write(file)?;
-    Ok(print(request.describe(&Review::offline(book)?, file), Some("merged"), as_json))
+    Ok(print(request.describe(&ReviewContext::offline(book)?, file), Some("merged"), as_json))
 }
 
 pub(super) fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Option<&str>, as_json: bool) -> ExitCode {
@@ -141,7 +141,7 @@ impl WalletSession {
                 file.display()
             );
         }
-        let mut review = Review::offline(&self.book_file)?;
+        let mut review = ReviewContext::offline(&self.book_file)?;
         (review.has_verified_decimals, review.now) = (true, self.client.now());
         review.name_own(&self.keys.held);
         Ok(print(request.describe(&review, file), Some("prepared"), self.json))

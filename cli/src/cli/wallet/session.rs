@@ -21,7 +21,7 @@ use super::interruption::{WriteProgress, unknown_detail, unknown_text};
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, lookups, proposals};
-use crate::cli::naming::{Naming, description};
+use crate::cli::naming::{NameFormatter, description};
 
 /// How long a proposal stays open by default, in milliseconds.
 const PROPOSAL_VALIDITY_MS: u64 = 3_600_000;
@@ -235,7 +235,7 @@ impl WalletSession {
                 Contract::Grant(_) => {}
             }
         }
-        let naming = Naming::of(&self.client, &self.book, held.keys().copied()).await?;
+        let naming = NameFormatter::of(&self.client, &self.book, held.keys().copied()).await?;
         let mut rows = Vec::new();
         for (&asset, &(free, allocated, positions)) in &held {
             if self.json {
@@ -325,7 +325,8 @@ impl WalletSession {
     /// Lists the legs of a committed transaction on standard error, because scripts parse the standard output.
     async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
         if let (Outcome::Committed { record, .. }, false) = (outcome, self.json)
-            && let Ok(naming) = Naming::of(&self.client, &self.book, terms.legs.iter().map(|leg| leg.asset)).await
+            && let Ok(naming) =
+                NameFormatter::of(&self.client, &self.book, terms.legs.iter().map(|leg| leg.asset)).await
         {
             let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", naming.leg(leg))).collect();
             eprintln!("{verb} at log position {}:{legs}", record.sequence);
@@ -358,7 +359,8 @@ impl WalletSession {
             println!("{}", changes.iter().map(history::HistoryEntry::json).collect::<Value>());
         } else {
             let naming =
-                Naming::of(&self.client, &self.book, changes.iter().flat_map(history::HistoryEntry::assets)).await?;
+                NameFormatter::of(&self.client, &self.book, changes.iter().flat_map(history::HistoryEntry::assets))
+                    .await?;
             changes.iter().for_each(|change| println!("{}", change.text(&naming)));
         }
         Ok(ExitCode::SUCCESS)

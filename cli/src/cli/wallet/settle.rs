@@ -16,7 +16,7 @@ use clap::Args;
 use client::party_file::PartyFile;
 use client::{AddressBook, Client, Consistency, Signer};
 use desk_engine::{
-    DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileRun, KeyFolder,
+    DateOrder, DecimalMark, DeskDisk, DeskFault, Engine, EngineOptions, FileFault, FileOptions, FileRun, KeyDirectory,
     KeyOwner, KeyService, LineReport, LineStatus, LocalDisk, Mappings, SavedMapping, SpooledFile, StrategyChoice,
 };
 use futures::{StreamExt, stream};
@@ -27,7 +27,7 @@ use super::file_questions::{ask, printable, question_text};
 use super::keyring::Keyring;
 use crate::cli::output::refuse_key_file;
 use crate::cli::progress;
-use crate::cli::signals::{INTERRUPTED, asked_to_stop};
+use crate::cli::signals::{EXIT_INTERRUPTED, asked_to_stop};
 
 /// The settlement strategy, which is the same as a desk's default.
 const STRATEGY: &str = "shards:4:200";
@@ -101,7 +101,7 @@ pub(super) struct SettleArguments {
 }
 
 /// The client, keys and global wallet options that `settle` uses.
-pub(super) struct SettlingWallet {
+pub(super) struct SettleContext {
     pub(super) client: Client,
     pub(super) keys: Keyring,
     pub(super) key_file: PathBuf,
@@ -109,7 +109,7 @@ pub(super) struct SettlingWallet {
     pub(super) json: bool,
 }
 
-pub(super) async fn run(wallet: SettlingWallet, arguments: SettleArguments) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> anyhow::Result<ExitCode> {
     if wallet.json && arguments.output.as_deref().is_some_and(is_standard_stream) {
         bail!("--json and `--output -` both write to standard output: pass a file name to --output");
     }
@@ -158,7 +158,7 @@ fn exit_interrupted(dry_run: bool) -> ! {
         false => "More lines may have settled than are shown. Run the same command again: nothing settles twice.",
     };
     drop(writeln!(io::stderr(), "\nInterrupted: the results are incomplete. {rest}"));
-    std::process::exit(INTERRUPTED.into())
+    std::process::exit(EXIT_INTERRUPTED.into())
 }
 
 fn is_standard_stream(path: &Path) -> bool {
@@ -179,7 +179,7 @@ fn open_input(path: &Path) -> anyhow::Result<File> {
 
 /// Fails before anything is settled if the response file cannot be written, or would replace a key or a file that this
 /// command reads.
-fn check_output(output: &Path, input: &File, wallet: &SettlingWallet) -> anyhow::Result<()> {
+fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::Result<()> {
     if output.extension().is_some_and(|it| ["xlsx", "xls", "ods"].iter().any(|kind| it.eq_ignore_ascii_case(kind))) {
         bail!(
             "--output {}: the results for a workbook are written as CSV, so the file name must end with .csv",
@@ -212,7 +212,7 @@ fn chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
     })
 }
 
-fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<EngineOptions> {
+fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<EngineOptions> {
     // NAME.party shares the journal of NAME.key
     let key_file = &wallet.key_file;
     let key_file =
@@ -222,12 +222,12 @@ fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<
     let data_dir = PathBuf::from(data_dir);
     // the party keeps its name in the address book; else it is named after its key's file, if that name is free
     let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.keys.party());
-    let stem = wallet.key_file.file_stem().and_then(|stem| KeyFolder::name_of(&stem.to_string_lossy()).ok());
+    let stem = wallet.key_file.file_stem().and_then(|stem| KeyDirectory::name_of(&stem.to_string_lossy()).ok());
     let name = book.name_of(&party).map(str::to_owned).or(stem.filter(|stem| book.party(stem).is_err()));
     let name = name.unwrap_or_else(|| format!("key-{party}").chars().take("key-".len() + 16).collect());
     Ok(EngineOptions {
         disk: Arc::new(LocalDisk),
-        keys: Arc::new(OnlyParty::new(name, &wallet.keys)),
+        keys: Arc::new(SinglePartyKeys::new(name, &wallet.keys)),
         address_book: wallet.address_book.clone(),
         strategies: StrategyChoice { usual: STRATEGY.parse()?, by_asset: Vec::new() },
         data_dir,
@@ -236,14 +236,14 @@ fn engine_options(wallet: &SettlingWallet, new_journal: bool) -> anyhow::Result<
 }
 
 #[derive(Debug)]
-struct OnlyParty {
+struct SinglePartyKeys {
     name: String,
     signer: Arc<dyn Signer>,
     /// Used instead of `signer` if the party has a party file or a policy.
     file: Option<PartyFile>,
 }
 
-impl OnlyParty {
+impl SinglePartyKeys {
     fn new(name: String, keys: &Keyring) -> Self {
         let mut file = keys.party_file();
         file.keys = keys.matching(|_| true).into_iter().map(|key| key.source).collect();
@@ -252,7 +252,7 @@ impl OnlyParty {
     }
 }
 
-impl KeyService for OnlyParty {
+impl KeyService for SinglePartyKeys {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         Ok(BTreeMap::from_iter(self.file.is_none().then(|| (self.name.clone(), Arc::clone(&self.signer)))))
     }
@@ -271,7 +271,7 @@ async fn begin(
     engine: &Engine,
     file: &SpooledFile,
     arguments: &SettleArguments,
-    wallet: &SettlingWallet,
+    wallet: &SettleContext,
 ) -> anyhow::Result<FileRun> {
     let (files, json) = (engine.files(), wallet.json);
     let mut options = FileOptions { party: Some(wallet.keys.party().address()), ..arguments.options()? };

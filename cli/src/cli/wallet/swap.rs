@@ -28,7 +28,7 @@ use super::armor::is_taken;
 use super::history;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::{WalletSession, confirm, explain_shortage};
-use crate::cli::naming::Naming;
+use crate::cli::naming::NameFormatter;
 use arguments::{CountersignArguments, ExpectOption, OfferArguments};
 use file::{AcceptedOffer, SignedOffer};
 
@@ -36,13 +36,13 @@ pub(super) use arguments::SwapCommand;
 pub(super) use outcome::print as print_outcome;
 
 /// How long an offer is valid by default, in milliseconds: as long as a proposal.
-const VALIDITY_MS: u64 = 3_600_000;
+const DEFAULT_OFFER_VALIDITY_MS: u64 = 3_600_000;
 /// How far the clock of the party that offers may be ahead, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The two legs of a swap, from the point of view of this wallet's party.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct OwnLegs {
+struct SwapLegs {
     pays: Leg,
     receives: Leg,
 }
@@ -289,10 +289,10 @@ impl WalletSession {
         with: &str,
         paid: (&DecimalAmount, &str),
         wanted: (&DecimalAmount, &str),
-    ) -> anyhow::Result<OwnLegs> {
+    ) -> anyhow::Result<SwapLegs> {
         let (party, with) = (self.keys.party(), self.book.party(with)?);
         let (asset, other) = (self.asset(paid.1)?, self.asset(wanted.1)?);
-        Ok(OwnLegs {
+        Ok(SwapLegs {
             pays: Leg { payer: party, receiver: with, asset, quantity: self.quantity(paid.0, &asset).await? },
             receives: Leg {
                 payer: with,
@@ -304,18 +304,18 @@ impl WalletSession {
     }
 
     /// Extracts the legs of an offer. The caller has checked that the offer is between this party and one other.
-    fn own_legs(&self, offer: &SwapOffer) -> Result<OwnLegs, SwapFault> {
+    fn own_legs(&self, offer: &SwapOffer) -> Result<SwapLegs, SwapFault> {
         let party = self.keys.party();
         match offer.terms().legs[..] {
             [pays, receives] | [receives, pays] if pays.payer == party && receives.receiver == party => {
-                Ok(OwnLegs { pays, receives })
+                Ok(SwapLegs { pays, receives })
             }
             _ => Err(SwapFault::NotAsAgreed("the offer is not a swap with one leg in each direction")),
         }
     }
 
     /// Returns whether the user passed `--expect`. Fails if `--expect` describes a different swap.
-    async fn check_expected(&self, expected: &ExpectOption, own: &OwnLegs) -> anyhow::Result<bool> {
+    async fn check_expected(&self, expected: &ExpectOption, own: &SwapLegs) -> anyhow::Result<bool> {
         let [with, pay, pay_asset, receive, receive_asset] = expected.expect.as_slice() else { return Ok(false) };
         let amount =
             |text: &str| text.parse::<DecimalAmount>().with_context(|| format!("--expect: the amount {text:?}"));
@@ -329,7 +329,7 @@ impl WalletSession {
     }
 
     /// Asks the user to confirm a swap. Fails if prompting is impossible, because nothing may be signed without review.
-    async fn ask(&self, own: &OwnLegs) -> anyhow::Result<()> {
+    async fn ask(&self, own: &SwapLegs) -> anyhow::Result<()> {
         if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
             let swap = self.describe(own).await?;
             bail!(
@@ -351,7 +351,7 @@ impl WalletSession {
     }
 
     /// Builds this party's share of the swap: its reference, and the positions that pay its leg.
-    async fn share(&self, own: &OwnLegs, given: ReferenceOption) -> anyhow::Result<SwapShare> {
+    async fn share(&self, own: &SwapLegs, given: ReferenceOption) -> anyhow::Result<SwapShare> {
         let (reference, account) = (self.new_reference(given).await?, self.account().await?);
         let Leg { payer, asset, quantity, .. } = own.pays;
         let account = reference.iter().fold(account, |account, reference| account.with_reference(reference.clone()));
@@ -360,11 +360,11 @@ impl WalletSession {
         Ok(SwapShare::new(payer, claims.iter().flat_map(Claim::outputs), Vec::from_iter(reference)))
     }
 
-    async fn naming(&self, own: &OwnLegs) -> anyhow::Result<Naming> {
-        Ok(Naming::of(&self.client, &self.book, [own.pays.asset, own.receives.asset]).await?)
+    async fn naming(&self, own: &SwapLegs) -> anyhow::Result<NameFormatter> {
+        Ok(NameFormatter::of(&self.client, &self.book, [own.pays.asset, own.receives.asset]).await?)
     }
 
-    async fn describe(&self, own: &OwnLegs) -> anyhow::Result<String> {
+    async fn describe(&self, own: &SwapLegs) -> anyhow::Result<String> {
         let naming = self.naming(own).await?;
         let [pays, receives] = [own.pays, own.receives]
             .map(|leg| format!("{} {}", naming.number(&leg.asset, &leg.quantity), naming.asset(&leg.asset)));
@@ -373,10 +373,10 @@ impl WalletSession {
 
     /// Prints the amounts that this party pays and receives. Prints nothing with `--json`, where the result includes
     /// the terms.
-    async fn show(&self, offer: &SwapOffer, own: &OwnLegs) -> anyhow::Result<()> {
+    async fn show(&self, offer: &SwapOffer, own: &SwapLegs) -> anyhow::Result<()> {
         if !self.json {
             println!("terms {}\n    {}", offer.terms().id(), self.describe(own).await?);
-            let naming = Naming::of(&self.client, &self.book, []).await?;
+            let naming = NameFormatter::of(&self.client, &self.book, []).await?;
             offer
                 .references()
                 .iter()
@@ -447,7 +447,7 @@ fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Resul
     // Use half of the ledger's maximum, which leaves the other half for clock skew.
     let longest = context.limits.validity_ms_max / 2;
     match expires_in.map(millis) {
-        None => Ok(VALIDITY_MS.min(longest)),
+        None => Ok(DEFAULT_OFFER_VALIDITY_MS.min(longest)),
         Some(0) => bail!("--expires-in 0: the offer would expire at once and could never settle"),
         Some(wanted) if wanted <= longest => Ok(wanted),
         Some(_) => {

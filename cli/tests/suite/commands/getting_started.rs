@@ -288,8 +288,8 @@ fn messages_name_each_cause_once_and_say_what_to_do() {
 
 #[test]
 fn a_panic_in_a_tool_says_what_happened() {
-    const PANICS: &str = "SERIATIM_TEST_PANICS";
-    if std::env::var_os(PANICS).is_some() {
+    const PANIC_VARIABLE: &str = "SERIATIM_TEST_PANICS";
+    if std::env::var_os(PANIC_VARIABLE).is_some() {
         let _code = ::seriatim::run(
             &mut tokio::runtime::Builder::new_current_thread(),
             Box::pin(async { panic!("the cause") }),
@@ -298,8 +298,12 @@ fn a_panic_in_a_tool_says_what_happened() {
     let mut this_test = std::process::Command::new(std::env::current_exe().unwrap());
     // Any core dump is written to this directory.
     let directory = tempfile::tempdir().unwrap();
-    let ended =
-        this_test.args(["a_panic_in_a_tool", "--nocapture"]).env(PANICS, "1").current_dir(&directory).output().unwrap();
+    let ended = this_test
+        .args(["a_panic_in_a_tool", "--nocapture"])
+        .env(PANIC_VARIABLE, "1")
+        .current_dir(&directory)
+        .output()
+        .unwrap();
     assert!(ended.status.code().is_none() && errors(&ended).contains("the cause\nThis is a bug"), "{ended:?}");
 }
 

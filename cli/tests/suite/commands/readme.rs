@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 /// The time to wait for a line of output, which is longer than any quickstart step takes.
 const LINE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The marker that a terminal prints after each line.
-const DONE: &str = "done-with-a-line";
+const LINE_DONE_MARKER: &str = "done-with-a-line";
 
 /// The shell code blocks of a page, in order.
 fn blocks(page: &str) -> Vec<Vec<&str>> {
@@ -72,9 +72,9 @@ impl Terminal {
     /// Types a line that must succeed. Returns its output.
     fn done(&mut self, line: &str) -> String {
         self.enter(line);
-        self.enter(&format!("echo; echo {DONE} $?"));
-        let mut output_text = self.until(DONE);
-        assert_eq!(output_text.pop().unwrap(), format!("{DONE} 0"), "{line}: {output_text:?}");
+        self.enter(&format!("echo; echo {LINE_DONE_MARKER} $?"));
+        let mut output_text = self.until(LINE_DONE_MARKER);
+        assert_eq!(output_text.pop().unwrap(), format!("{LINE_DONE_MARKER} 0"), "{line}: {output_text:?}");
         output_text.join("\n")
     }
 

@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 use super::basics::{errors, run, text};
 use super::support::{TestCluster, commit_something, eventually, in_time};
 
-const FORGOTTEN: &str = "the ledger has pruned references from before ";
-const FILE: &str = "action,reference,party,counterparty,deliver\npay,P,alice,bob,10.00 USD\npay,N,alice,bob,1.00 USD\n";
+const PRUNED_WARNING: &str = "the ledger has pruned references from before ";
+const PAYMENTS_CSV: &str =
+    "action,reference,party,counterparty,deliver\npay,P,alice,bob,10.00 USD\npay,N,alice,bob,1.00 USD\n";
 
 /// A running desk that uses the keys and address book in the parent of its data directory.
 struct RunningDesk {
@@ -141,7 +142,7 @@ async fn a_desk_with_an_empty_journal_answers_every_pruned_reference_and_moves_n
     assert!(absent["code"] == 306 && !absent.to_string().contains("pruned"), "{absent}");
 
     let trades = "reference,side,counterparty,quantity,security,amount,currency\nT,buy,bob,1.00,BOND,10.00,USD\n";
-    let repeated = FILE.rsplit_once("pay,N").unwrap().0;
+    let repeated = PAYMENTS_CSV.rsplit_once("pay,N").unwrap().0;
     for file in [repeated, trades] {
         let tried = second.text("files?party=alice&dry_run=true", Some(file.to_owned())).await;
         assert!(tried.contains("already settled"), "{tried}");
@@ -175,7 +176,8 @@ async fn where_the_ledger_has_forgotten_only_those_without_a_record_warn() {
     let second = RunningDesk::start(&cluster, folder.path().join("second")).await;
     for (desk, reference, warns) in [(&first, "F", false), (&second, "S", true)] {
         let (payment, path) = (instruction("pay", reference), format!("settlements/{reference}"));
-        let file = FILE.replace("pay,P", &format!("pay,{reference}1")).replace("pay,N", &format!("pay,{reference}2"));
+        let file =
+            PAYMENTS_CSV.replace("pay,P", &format!("pay,{reference}1")).replace("pay,N", &format!("pay,{reference}2"));
         let answers = [
             (desk.get(&path).await["detail"].to_string(), 1),
             (desk.post("settlements?dry_run=true", &payment).await["warnings"].to_string(), 1),
@@ -186,13 +188,13 @@ async fn where_the_ledger_has_forgotten_only_those_without_a_record_warn() {
             (desk.text("files", Some(file)).await, 2),
         ];
         for (answer, count) in answers {
-            assert_eq!(answer.matches(FORGOTTEN).count(), if warns { count } else { 0 }, "{answer}");
+            assert_eq!(answer.matches(PRUNED_WARNING).count(), if warns { count } else { 0 }, "{answer}");
         }
     }
     let paid = wallet(&cluster, folder.path(), &["--json", "transfer", "bob", "1.00", "USD", "--reference", "Q"]).await;
-    assert!(text(&paid).contains(FORGOTTEN) && errors(&paid).contains(FORGOTTEN), "{}", errors(&paid));
+    assert!(text(&paid).contains(PRUNED_WARNING) && errors(&paid).contains(PRUNED_WARNING), "{}", errors(&paid));
     let absent = wallet(&cluster, folder.path(), &["find", "P"]).await;
-    assert!(errors(&absent).contains(FORGOTTEN), "{}", errors(&absent));
+    assert!(errors(&absent).contains(PRUNED_WARNING), "{}", errors(&absent));
     assert!(text(&admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
     assert!(errors(&admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
 }

@@ -17,7 +17,7 @@ use super::support::{CLUSTER, TestCluster, in_time};
 
 /// Shell functions for the test scripts. `w NAME` runs the wallet with NAME.key. `sign FILE NAME...` signs offline,
 /// which is forced by naming a missing CA file.
-const FUNCTIONS: &str = r#"
+const SHELL_FUNCTIONS: &str = r#"
 w() { name=$1; shift; seriatim wallet --key $name.key "$@"; }
 sign() { file=$1; shift; for officer; do w $officer request sign $file --yes --tls-ca missing || return; done; }
 keys() { for name; do seriatim key --policy $name.key > $name.pub || return; done; }
@@ -25,11 +25,11 @@ terms() { sed -n 's/^terms //p' $1; }
 approve() { request=$1; shift; w alice "$@" --prepare $request >&2 && sign $request ann ben >&2; }
 "#;
 
-const PARTIES: &str = "
+const CREATE_PARTIES_SCRIPT: &str = "
     w alice name alice $(w alice keygen) && w bob name bob $(w bob keygen) && cp -p alice.key stolen.key
     w alice issue CASH 1000 --reference FIRST && w bob issue BOND 50";
 
-const TWO_OF_THREE: &str = "
+const TWO_OF_THREE_POLICY_SCRIPT: &str = "
     keys ann ben cat boss
     w alice policy set --spend $(cat ann.pub) --spend $(cat ben.pub) --spend $(cat cat.pub) --spend-threshold 2 \
         --admin $(cat boss.pub) --prepare policy => first signing policy
@@ -55,13 +55,13 @@ impl WalletShell {
         cluster.wait_for_keys(1).await;
         let mut shell = Self::at(cluster.address(1));
         shell.variables.push(("TRUST", format!("--cluster {CLUSTER} --node-key {}", cluster.node_keys()[0])));
-        shell.expect(PARTIES);
+        shell.expect(CREATE_PARTIES_SCRIPT);
         (cluster, shell)
     }
 
     pub(super) fn command(&self, script: &str) -> Command {
         let mut command = Command::new("sh");
-        command.arg("-c").arg(format!("{FUNCTIONS}{script}")).current_dir(&self.directory);
+        command.arg("-c").arg(format!("{SHELL_FUNCTIONS}{script}")).current_dir(&self.directory);
         command.envs(self.variables.clone()).env("XDG_STATE_HOME", self.directory.path()).stdin(Stdio::null());
         command
     }
@@ -176,7 +176,7 @@ async fn a_rotation_invalidates_swap_files_until_they_are_signed_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_two_of_three_officers_commit_a_request_once() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(TWO_OF_THREE);
+    shell.expect(TWO_OF_THREE_POLICY_SCRIPT);
     shell.expect(
         "w alice transfer bob 1 CASH --sign-with ann.key --sign-with ann.key !> but this wallet has 1
         w alice transfer bob 100 CASH --reference P --prepare pay 2> warnings && ! grep . warnings
@@ -210,7 +210,7 @@ async fn any_two_of_three_officers_commit_a_request_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn officers_can_sign_every_kind_of_write() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(TWO_OF_THREE);
+    shell.expect(TWO_OF_THREE_POLICY_SCRIPT);
     shell.expect(
         "approve 1 issue CASH 20 --to bob && w alice request submit 1 => balance of bob rises by 20
         approve 2 redeem CASH 100 --reference R && w alice request submit 2 && w alice request submit 2 => redeem 100
@@ -323,7 +323,7 @@ async fn a_rotation_on_a_private_ledger_ends_reads_there_and_nowhere_else() {
         tokio::join!(AnnouncedProcess::dev(&flags), TestCluster::start_with_protocol(1, Protocol::NOTES));
     let mut shell = WalletShell::at(private.printed["endpoints"][0].as_str().unwrap());
     shell.variables.push(("SERIATIM_TLS_CA", format!("{path}/tls/ca.crt")));
-    shell.expect(PARTIES);
+    shell.expect(CREATE_PARTIES_SCRIPT);
     let elsewhere = format!("unset SERIATIM_TLS_CA; SERIATIM_ENDPOINTS={};", old.address(1));
     shell.expect(&format!(
         "w alice propose bob 7 CASH 1 BOND@bob && w alice rotate --withdraw => withdrew
@@ -372,7 +372,7 @@ async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
 async fn officers_see_amounts_differences_and_stale_requests_and_admins_can_cancel() {
     let (_cluster, shell) = WalletShell::funded().await;
     shell.expect("w alice describe CASH Cash --decimals 2");
-    shell.expect(TWO_OF_THREE);
+    shell.expect(TWO_OF_THREE_POLICY_SCRIPT);
     shell.expect(
         r#"
         w alice transfer bob 2.50 CASH --prepare pay => alice pays bob 2.50 CASH (250 minor units

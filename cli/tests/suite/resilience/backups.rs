@@ -21,7 +21,7 @@ const LOWEST_RATE: &str = "65536";
 /// chunks, at the rate that the reader sets.
 const DRAINING_RATE: &str = "262144";
 /// The marker file that is in a data directory until its restore is complete.
-const UNFINISHED: &str = "RESTORE.unfinished";
+const UNFINISHED_MARKER: &str = "RESTORE.unfinished";
 const ADVICE_ON_BACKUPS: &str = "remove it and take the backup again";
 
 /// Fills a ledger with some megabytes. A backup at the lowest rate takes about a minute.
@@ -155,7 +155,7 @@ async fn killed_restore(place: &Path, data_dir: PathBuf, after: Duration) -> Opt
     sleep(after).await;
     signal(&restoring, Signal::KILL);
     let completed = ended(restoring).await.status.success();
-    let unfinished = data_dir.join(UNFINISHED).exists();
+    let unfinished = data_dir.join(UNFINISHED_MARKER).exists();
     assert!(!(completed && unfinished));
     unfinished.then_some(data_dir)
 }

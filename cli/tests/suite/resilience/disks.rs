@@ -162,21 +162,21 @@ fn copy(from: &Path, to: &Path) {
 
 /// How a node reacts to corrupt data.
 #[derive(Debug, PartialEq, Eq)]
-enum DamageReaction {
+enum CorruptionReaction {
     /// The node serves everything that it had acknowledged.
     Intact,
     /// The node fails to start, exits, or refuses requests, and always reports the reason.
     Refused,
 }
 
-async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransaction]) -> DamageReaction {
+async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransaction]) -> CorruptionReaction {
     let mut node = match NodeProcess::start(data, 1) {
         Ok(node) => node,
         Err(NodeExit { status, errors }) => {
             assert!(matches!(status.code(), Some(1 | EXIT_FATAL)), "{status}: {errors}");
             let advised = ["data directory", "needs a new node", "Start the version", "Restore the original key file"];
             assert!(advised.iter().any(|advice| errors.contains(advice)), "{errors}");
-            return DamageReaction::Refused;
+            return CorruptionReaction::Refused;
         }
     };
     let client = Client::builder().endpoint(&node.grpc).deadline(Duration::from_secs(5)).connect().unwrap();
@@ -206,7 +206,7 @@ async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransac
         assert_eq!(status.code(), Some(EXIT_FATAL), "{errors}");
         refused = true;
     }
-    if refused { DamageReaction::Refused } else { DamageReaction::Intact }
+    if refused { CorruptionReaction::Refused } else { CorruptionReaction::Intact }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -248,5 +248,5 @@ async fn assert_flips_are_never_served(places: fn(u64) -> Vec<u64>) {
             findings.push(finding);
         }
     }
-    assert!(findings.contains(&DamageReaction::Refused) && findings.contains(&DamageReaction::Intact));
+    assert!(findings.contains(&CorruptionReaction::Refused) && findings.contains(&CorruptionReaction::Intact));
 }

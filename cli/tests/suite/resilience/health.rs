@@ -14,7 +14,7 @@ use test_cluster::clients::connect;
 
 use super::clients::{commit_something, eventually, in_time, issue, key};
 use super::disks::SmallDisk;
-use super::site::{Server, Site};
+use super::site::{Server, TestSite};
 
 fn client(address: &str) -> Client {
     connect([address])
@@ -29,7 +29,7 @@ fn assert_ends_with_problem((status, events): (u16, BufReader<TcpStream>)) {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
-    let (site, disk) = (Site::new(), SmallDisk::mount());
+    let (site, disk) = (TestSite::new(), SmallDisk::mount());
     let ([_node], addresses) = site.cluster("");
     let (small, node) = (disk.path().display(), &addresses[0]);
     // without a ledger, the node and the desk do not exit on a failed write of their own
@@ -57,7 +57,7 @@ async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
-    let site = Site::new();
+    let site = TestSite::new();
     fs::write(site.path("hung.c"), include_str!("hung_sync.c")).unwrap();
     let compiled =
         Command::new("cc").args(["-shared", "-fPIC", "-o", "hung.so", "hung.c"]).current_dir(site.path("")).status();
@@ -89,7 +89,7 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
-    let site = Site::new();
+    let site = TestSite::new();
     let ([node, other], addresses) = site.cluster("");
     let (address, client) = (&addresses[0], client(&addresses[0]));
     let desk = site.spawn(&format!("desk --endpoints {address}")).ready();
@@ -124,7 +124,7 @@ async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_serves_and_stops_although_nobody_reads_its_log() {
-    let site = Site::new();
+    let site = TestSite::new();
     let ([node], addresses) =
         site.cluster("mkfifo pipe; exec 2<>pipe; export SERIATIM_LOG=trace,h2=trace,openraft=trace");
     let client = client(&addresses[0]);
@@ -141,7 +141,7 @@ async fn a_node_serves_and_stops_although_nobody_reads_its_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_leave_capacity_for_calls_and_probes() {
-    let site = Site::new();
+    let site = TestSite::new();
     // 64 connections per server, 32 per address, and 24 of those for subscribers
     let ([node], addresses) = site.cluster("ulimit -n 256");
     let accepted: Vec<_> = (0..40).map(|_| node.send("GET /v1/updates", "", "")).filter(|it| it.0 == 200).collect();

@@ -12,19 +12,19 @@ use test_cluster::clients::connect;
 use test_cluster::proxy::TcpProxy;
 
 use super::clients::{commit_something, eventually};
-use super::site::{Server, Site};
+use super::site::{Server, TestSite};
 
 const PRELOAD: &str = "export LD_PRELOAD=./names.so";
 
 /// Three nodes named `node-ID.test`, which `names.c` resolves.
 pub(super) struct NamedCluster {
-    pub(super) site: Site,
+    pub(super) site: TestSite,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
 impl NamedCluster {
     pub(super) fn new() -> Self {
-        let site = Site::new();
+        let site = TestSite::new();
         fs::write(site.path("names.c"), include_str!("names.c")).unwrap();
         let arguments = ["-shared", "-fPIC", "-o", "names.so", "names.c", "-ldl"];
         assert!(Command::new("cc").args(arguments).current_dir(site.path("")).status().unwrap().success());

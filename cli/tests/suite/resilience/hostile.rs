@@ -25,7 +25,7 @@ const HONEST_TRANSACTIONS: i128 = 300;
 /// The lowest thread priority of the operating system.
 const LOWEST_PRIORITY: i32 = 19;
 /// Number of connections that send nothing, or only half of a request.
-const HALF_OPEN: usize = 2_000;
+const HALF_OPEN_CONNECTIONS: usize = 2_000;
 /// The limit of the node's memory during the attack, in bytes: 256 MiB of incomplete messages, 64 MiB of queued transactions,
 /// RocksDB's buffers, and the allocator's overhead.
 const RESIDENT_BYTES_MAX: u64 = 1_536 * 1024 * 1024;
@@ -143,7 +143,7 @@ fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
         (http(), b""),
         (http(), b"POST /v1/submissions HTTP/1.1\r\nContent-Le"),
     ];
-    for (address, sent) in half_openings.iter().cycle().take(HALF_OPEN) {
+    for (address, sent) in half_openings.iter().cycle().take(HALF_OPEN_CONNECTIONS) {
         attackers.spawn(half_open(address.clone(), sent.to_vec()));
     }
     let large = vec![request(&vec![Bytes::from(vec![0; 255 * 1024]); 30])];

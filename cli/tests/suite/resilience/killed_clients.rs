@@ -23,7 +23,7 @@ use super::process::NodeProcess;
 
 /// The environment variable that makes a test process act as the trader, and passes the node's address and the
 /// strategy. The trader stores its files in its working directory.
-const TRADER: &str = "SERIATIM_TEST_TRADER";
+const TRADER_VARIABLE: &str = "SERIATIM_TEST_TRADER";
 /// The contention strategy of each run.
 const STRATEGIES: [&str; 7] =
     ["serial", "batching:5", "per-position:1", "bookkeeping:5", "shards:8:2", "p99:8:2", "split"];
@@ -31,10 +31,10 @@ const STRATEGIES: [&str; 7] =
 const CONCURRENCY: usize = 6;
 /// The number of settlements after which a process may be killed.
 const SETTLED_MIN: usize = 20;
-const HOLDING: i128 = 1_000_000;
+const INITIAL_HOLDING: i128 = 1_000_000;
 
-const ACKNOWLEDGED: &str = "told";
-const RECOVERED: &str = "found";
+const ACKNOWLEDGED_FILE: &str = "told";
+const RECOVERED_FILE: &str = "found";
 
 fn cash() -> AssetType {
     asset(&key(1))
@@ -59,7 +59,7 @@ async fn recover(client: &Client, outbox: &Outbox, folder: &Path) {
     for (transaction, outcome) in outbox.recover(client).await.unwrap() {
         assert!(outcome.is_definite(), "{outcome:?}");
         for terms in transaction.settles().into_iter().filter(|_| outcome.is_committed()) {
-            append_line(&folder.join(RECOVERED), &terms.to_string());
+            append_line(&folder.join(RECOVERED_FILE), &terms.to_string());
         }
     }
 }
@@ -82,7 +82,7 @@ async fn trade(node: &str, strategy: &str) {
             let (id, expires_at) = (terms.id(), client.now().plus_millis(3_600_000));
             let proposed = buying.settle(Request::Propose { terms, expires_at }).await.unwrap();
             let settled = selling.settle(Request::Settle(proposed.proposal.unwrap())).await.unwrap();
-            append_line(Path::new(ACKNOWLEDGED), &id.to_string());
+            append_line(Path::new(ACKNOWLEDGED_FILE), &id.to_string());
             drop(settled);
         }
     });
@@ -108,7 +108,7 @@ async fn held(client: &Client) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
-    if let Ok(reported) = env::var(TRADER) {
+    if let Ok(reported) = env::var(TRADER_VARIABLE) {
         let (node, strategy) = reported.split_once(' ').unwrap();
         return trade(node, strategy).await;
     }
@@ -117,22 +117,24 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
     let client = node.client();
     for (issuer, owner) in [(key(1), key(3)), (key(2), key(4))] {
         let mut builder = client.begin().await.unwrap();
-        builder.issue(asset(&issuer), owner.party(), Quantity::new(HOLDING)).grant(asset(&issuer), owner.party());
+        builder
+            .issue(asset(&issuer), owner.party(), Quantity::new(INITIAL_HOLDING))
+            .grant(asset(&issuer), owner.party());
         commit(&client, &builder.prepare().unwrap().sign(&issuer).unwrap().finish().unwrap()).await;
     }
     let file = |name: &str| -> PathBuf { folder.path().join(name) };
     for (run, strategy) in (0_u64..).zip(STRATEGIES) {
-        let before = lines(&file(ACKNOWLEDGED)).len();
+        let before = lines(&file(ACKNOWLEDGED_FILE)).len();
         let mut command = Command::new(env::current_exe().unwrap());
         command
             .args(["a_killed_trader_recovers", "--nocapture"])
-            .env(TRADER, format!("{} {strategy}", node.grpc))
+            .env(TRADER_VARIABLE, format!("{} {strategy}", node.grpc))
             .current_dir(folder.path());
         let mut trader = ChildProcess::logged(&mut command, &file(&format!("{run}.log"))).unwrap();
         eventually(|| {
             let ended = trader.exit_status();
             assert!(ended.is_none(), "{strategy}: {}", fs::read_to_string(file(&format!("{run}.log"))).unwrap());
-            ready((lines(&file(ACKNOWLEDGED)).len() >= before + SETTLED_MIN).then_some(()))
+            ready((lines(&file(ACKNOWLEDGED_FILE)).len() >= before + SETTLED_MIN).then_some(()))
         })
         .await;
         // kills each process at a different point of its work
@@ -141,9 +143,9 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
 
     let outbox = Outbox::open(file("outbox")).unwrap();
     recover(&client, &outbox, folder.path()).await;
-    let mut settled = lines(&file(ACKNOWLEDGED));
+    let mut settled = lines(&file(ACKNOWLEDGED_FILE));
     let reported = settled.len();
-    settled.extend(lines(&file(RECOVERED)));
+    settled.extend(lines(&file(RECOVERED_FILE)));
     let held = held(&client).await;
     println!(
         "{reported} settlements were acknowledged, {} were recovered, {held} happened",

@@ -10,18 +10,18 @@ use serde_json::Value;
 use test_cluster::addresses::free_addresses;
 
 use super::clients::{eventually, issue, key, patient};
-use super::site::{Server, Site};
+use super::site::{Server, TestSite};
 
 struct PruningLedger {
     _node: Server,
-    site: Site,
+    site: TestSite,
     endpoint: String,
     client: Client,
 }
 
 impl PruningLedger {
     fn start() -> Self {
-        let site = Site::new();
+        let site = TestSite::new();
         let ([_node], endpoints) = site.cluster("");
         // a transaction is pruned only after it has expired
         let client = patient(&Access::plain(endpoints.clone())).validity(Duration::from_secs(8)).connect().unwrap();

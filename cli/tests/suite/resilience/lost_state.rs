@@ -5,11 +5,11 @@ use std::fs;
 use service::lost_state::INVENTORY_FILE;
 
 use super::clients::in_time;
-use super::site::Site;
+use super::site::TestSite;
 
 /// Asserts that the process refuses to start. Runs it twice, because a refusal must not create a replacement for the
 /// lost file.
-async fn assert_refused(site: &Site, command: &str, file: &str, name: &str) {
+async fn assert_refused(site: &TestSite, command: &str, file: &str, name: &str) {
     for _ in 0..2 {
         let mut refused = site.spawn(command);
         assert_eq!(in_time(refused.child.exited()).await.code(), Some(1));
@@ -18,7 +18,7 @@ async fn assert_refused(site: &Site, command: &str, file: &str, name: &str) {
     }
 }
 
-async fn assert_loss_needs_override(site: &Site, command: &str, file: &str, name: &str) {
+async fn assert_loss_needs_override(site: &TestSite, command: &str, file: &str, name: &str) {
     fs::remove_file(site.path(file)).unwrap();
     assert_refused(site, command, file, name).await;
     site.spawn(&format!("{command} --accept-lost {name}")).stop().await;
@@ -27,7 +27,7 @@ async fn assert_loss_needs_override(site: &Site, command: &str, file: &str, name
 
 #[tokio::test]
 async fn no_role_silently_replaces_its_lost_key() {
-    let site = Site::new();
+    let site = TestSite::new();
     let ([node], addresses) = site.cluster("");
     let validator = "validator --listen 127.0.0.1:0".to_owned();
     let prover = format!("prover --nodes {}", addresses[0]);
@@ -51,7 +51,7 @@ async fn no_role_silently_replaces_its_lost_key() {
 
 #[tokio::test]
 async fn a_desk_refuses_to_start_without_state_that_it_cannot_rebuild() {
-    let site = Site::new();
+    let site = TestSite::new();
     let ([_node], addresses) = site.cluster("");
     let command = format!("desk --endpoints {}", addresses[0]);
     let desk = site.spawn(&command).ready();

@@ -19,7 +19,7 @@ use test_cluster::provers;
 use super::clients::{commit_something, eventually, in_time, key};
 use super::process::NodeProcess;
 
-const ANYWHERE: &str = "127.0.0.1:0";
+const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
 
 /// Starts a ledger, and returns its identity.
 async fn ledger(directory: &Path, name: &str, listen: &str) -> (NodeProcess, Addressee) {
@@ -51,7 +51,7 @@ async fn metrics(node: &NodeProcess) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_refuses_calls_for_another_ledger_and_counts_them() {
     let directory = tempfile::tempdir().unwrap();
-    let (node, own) = ledger(directory.path(), "test", ANYWHERE).await;
+    let (node, own) = ledger(directory.path(), "test", ANY_LOCAL_PORT).await;
     let rows = [
         (own, None),
         (Addressee::new(own.ledger(), None), None),
@@ -77,12 +77,12 @@ async fn a_node_refuses_calls_for_another_ledger_and_counts_them() {
 async fn commands_and_desks_use_the_ledger_that_they_were_told_or_none() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-    let (other, _) = ledger(path("other").as_ref(), "other", ANYWHERE).await;
-    let (venue, _) = ledger(path("venue").as_ref(), "venue", ANYWHERE).await;
+    let (other, _) = ledger(path("other").as_ref(), "other", ANY_LOCAL_PORT).await;
+    let (venue, _) = ledger(path("venue").as_ref(), "venue", ANY_LOCAL_PORT).await;
     let (both, key_file, desk) = (format!("{},{}", other.grpc, venue.grpc), path("key"), path("desk"));
     key(1).save(key_file.as_ref()).unwrap();
     let (admin, wallet) = (["admin", "keep-history", "1h"], ["wallet", "--key", &key_file, "issue", "USD", "5"]);
-    for command in [&admin[..], &wallet, &["desk", "--http-listen", ANYWHERE, "--data-dir", &desk]] {
+    for command in [&admin[..], &wallet, &["desk", "--http-listen", ANY_LOCAL_PORT, "--data-dir", &desk]] {
         let refused = run(command, &both).await;
         let errors = String::from_utf8(refused.stderr).unwrap();
         assert!(
@@ -113,7 +113,7 @@ async fn a_client_a_desk_and_a_prover_stop_when_their_ledger_has_a_new_incarnati
     let prover = provers::start(std::slice::from_ref(&address), 7, &path("prover"));
     provers::attested(&client).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
-    command.args(["desk", "--attached", "--ready-json", "--http-listen", ANYWHERE, "--endpoints", &address]);
+    command.args(["desk", "--attached", "--ready-json", "--http-listen", ANY_LOCAL_PORT, "--endpoints", &address]);
     command.arg("--data-dir").arg(path("desk")).stderr(fs::File::create(path("desk.log")).unwrap());
     let desk = std::sync::Mutex::new(ChildProcess::announced(&mut command).unwrap().0);
 

@@ -14,7 +14,7 @@ use test_cluster::proxy::TcpProxy;
 
 use super::clients::{HANG_TIMEOUT, commit, commit_something, eventually, in_time, issue, key};
 use super::host_names::NamedCluster;
-use super::site::Site;
+use super::site::TestSite;
 
 /// Connects a client through the balancer. Pings are disabled, because a ping timeout would also close the connection
 /// to a frozen node.
@@ -58,7 +58,7 @@ async fn clients_of_a_balancer_leave_a_node_that_is_cut_off() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_of_a_balancer_leave_a_frozen_node() {
-    let site = Site::new();
+    let site = TestSite::new();
     let (nodes, addresses) = site.cluster::<3>("");
     let balancer = TcpProxy::to(addresses[2].parse().unwrap()).await;
     assert_clients_recover(&balancer, || {
@@ -70,7 +70,7 @@ async fn clients_of_a_balancer_leave_a_frozen_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_keeps_its_connection_while_no_node_is_ready() {
-    let site = Site::new();
+    let site = TestSite::new();
     let ([node, other], addresses) = site.cluster::<2>("");
     let balancer = TcpProxy::to(addresses[0].parse().unwrap()).await;
     let client = client_of(&balancer);
@@ -88,7 +88,7 @@ async fn a_client_keeps_its_connection_while_no_node_is_ready() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs nginx"]
 async fn event_streams_pass_through_nginx_with_default_settings() {
-    let site = Site::new();
+    let site = TestSite::new();
     let ([node], addresses) = site.cluster("");
     let desk = site.spawn(&format!("desk --endpoints {}", addresses[0])).ready();
     let ports = free_addresses(2);

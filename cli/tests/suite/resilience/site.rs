@@ -15,7 +15,7 @@ use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 use super::clients::{HANG_TIMEOUT, eventually, in_time};
 use crate::probes::{http_get, wait_until_ready};
 
-pub(super) struct Site(TempDir);
+pub(super) struct TestSite(TempDir);
 
 /// A process that serves HTTP, which is killed on drop.
 pub(super) struct Server {
@@ -24,7 +24,7 @@ pub(super) struct Server {
     log: PathBuf,
 }
 
-impl Site {
+impl TestSite {
     pub(super) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }

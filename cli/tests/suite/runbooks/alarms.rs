@@ -9,14 +9,14 @@ use ledger::ClusterId;
 use serde_json::Value;
 
 use super::clients::{eventually, in_time};
-use super::runner::{LEDGER, Running, Stage, errors, http_get};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, http_get};
 
 /// The letter of the host on which the prover runs.
-pub(crate) const PROVER: char = 'f';
+pub(crate) const PROVER_HOST: char = 'f';
 
-pub(crate) fn new_stage(page: &'static str) -> Stage {
-    let mut stage = Stage::new(page);
-    let (http, keys) = (stage.hosts[&PROVER].http.clone(), stage.path("keys").display().to_string());
+pub(crate) fn new_stage(page: &'static str) -> RunbookRunner {
+    let mut stage = RunbookRunner::new(page);
+    let (http, keys) = (stage.hosts[&PROVER_HOST].http.clone(), stage.path("keys").display().to_string());
     stage.replacements.extend([("prover:7680", http.clone()), ("0.0.0.0:7680", http), ("/etc/seriatim", keys)]);
     stage.environment.push(("SERIATIM_TRUST", stage.path("trust.toml").display().to_string()));
     stage
@@ -27,31 +27,37 @@ pub(crate) fn words(line: &str) -> Vec<String> {
 }
 
 /// Runs a command in the runner's directory, with node a as the default endpoint.
-async fn run(stage: &Stage, line: &str) -> Output {
+async fn run(stage: &RunbookRunner, line: &str) -> Output {
     let mut command = stage.command(words(line));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
     in_time(tokio::process::Command::from(command).output()).await.unwrap()
 }
 
 /// Runs a command that must succeed, and returns its output if that is JSON.
-pub(crate) async fn passes(stage: &Stage, line: &str) -> Value {
+pub(crate) async fn passes(stage: &RunbookRunner, line: &str) -> Value {
     let output = run(stage, line).await;
     assert!(output.status.success(), "{line}: {}", errors(&output));
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-pub(crate) async fn fails(stage: &Stage, line: &str, reason: &str) {
+pub(crate) async fn fails(stage: &RunbookRunner, line: &str, reason: &str) {
     let output = run(stage, line).await;
     assert!(!output.status.success() && errors(&output).contains(reason), "{line}: {}", errors(&output));
 }
 
-pub(crate) async fn fingerprint(stage: &Stage, node: char) -> String {
+pub(crate) async fn fingerprint(stage: &RunbookRunner, node: char) -> String {
     let status = passes(stage, &format!("admin status --json --endpoint {}", stage.grpc(node))).await;
     status["fingerprint"].as_str().unwrap().to_owned()
 }
 
 /// Spawns a prover that follows one node, with the data directory that the runbook uses on this machine.
-pub(crate) fn spawn_prover(stage: &Stage, machine: char, node: char, key_file: &str, flags: &str) -> Running {
+pub(crate) fn spawn_prover(
+    stage: &RunbookRunner,
+    machine: char,
+    node: char,
+    key_file: &str,
+    flags: &str,
+) -> RunningProcess {
     let (host, node) = (&stage.hosts[&machine], stage.grpc(node));
     let place = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
     let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {place} {flags}");
@@ -68,7 +74,7 @@ pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
 }
 
 /// Waits until the process on a machine reports exactly these proof conditions.
-pub(crate) async fn wait_for_conditions(stage: &Stage, machine: char, expected: &[&str]) {
+pub(crate) async fn wait_for_conditions(stage: &RunbookRunner, machine: char, expected: &[&str]) {
     eventually(|| async {
         let report = String::from_utf8(http_get(&stage.hosts[&machine].http, "/health/conditions")?).unwrap();
         let matches = |name: &&str| report.contains(name) == expected.contains(name);
@@ -78,7 +84,7 @@ pub(crate) async fn wait_for_conditions(stage: &Stage, machine: char, expected: 
 }
 
 /// Follows the runbook's first section, and returns the audit's error.
-pub(crate) async fn diagnose(stage: &mut Stage, batch: u64) -> String {
+pub(crate) async fn diagnose(stage: &mut RunbookRunner, batch: u64) -> String {
     stage.replacements.push(("BATCH", batch.to_string()));
     let status = stage.run_on('d', "seriatim admin status --endpoint a:7400").await;
     assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("batch {batch}")), "{status:?}");

@@ -6,17 +6,17 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::clients::{eventually, key};
-use super::runner::{Stage, errors};
+use super::runner::{RunbookRunner, errors};
 use super::single::{has_pruned, warns};
 use crate::resilience::disks::SmallDisk;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/archive.md");
-const RUN: &str =
+const BACKUPS_RUN_COMMAND: &str =
     "seriatim backups run /backups/venue --key-file backup.key --keep 30days --keep-log forever --endpoint a:7400";
-const AUDIT: &str = "seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key --progress-file audit.progress --endpoint a:7400";
+const AUDIT_COMMAND: &str = "seriatim verify ledger --trust trust.toml --archive /backups/venue --key-file backup.key --progress-file audit.progress --endpoint a:7400";
 
-async fn stage() -> Stage {
-    let mut stage = Stage::new(PAGE);
+async fn stage() -> RunbookRunner {
+    let mut stage = RunbookRunner::new(PAGE);
     for name in ["backup.key", "trust.toml", "audit.progress", "proof.json", "receipt.json"] {
         stage.replacements.push((name, stage.file(name)));
     }
@@ -43,12 +43,12 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
     // nothing is pruned before the backup process has copied it
     let held = stage.commit_until('a', |status| status["earliest_batch"].as_u64() > Some(first)).await;
     assert!(!has_pruned(&held, 1) && warns(&held, "pruning_held_back"), "{held}");
-    let backups = stage.start('v', RUN).await;
+    let backups = stage.start('v', BACKUPS_RUN_COMMAND).await;
     stage.commit_until('a', |status| has_pruned(status, first)).await;
     let listed = stage.run_ok("seriatim backups list /backups/venue --key-file backup.key").await;
     assert!(listed.contains("log: batches 1-") && listed.contains("kept forever\n"), "{listed}");
 
-    let audited = stage.run_ok(AUDIT).await;
+    let audited = stage.run_ok(AUDIT_COMMAND).await;
     assert!(audited.starts_with("verified") && !audited.contains("checkpoint"), "{audited}");
     let kept = stage.commit_briefly('a').await;
     stage.wait_for_batch('a', "/proofs/attested_batch", kept).await;
@@ -95,7 +95,7 @@ async fn the_first_payment_is_provable_after_pruning_and_the_loss_of_every_disk(
 }
 
 /// Restores the ledger up to `restored_batch`, although the archive continues up to `last`, and audits the result.
-async fn restore_and_audit(stage: &mut Stage, kept: u64, last: u64) {
+async fn restore_and_audit(stage: &mut RunbookRunner, kept: u64, last: u64) {
     let (address, data) = (stage.grpc('d'), stage.hosts[&'d'].data.display());
     let target = format!("--until {kept} --cluster venue --id 4 --advertise {address} --data-dir {data}");
     stage.must('d', &format!("restore backups/venue --key-file backup.key {target}")).await;

@@ -11,8 +11,8 @@ use ledger::{AssetType, Head, Leg, Quantity, Terms};
 use serde_json::Value;
 
 use super::clients::{asset, eventually, in_time, issue, key};
-use super::load::{Acknowledged, BackgroundLoad, assert_outcomes_unchanged, commit_with_retries, total_held};
-use super::runner::{Host, LEDGER, PROGRAM, Running, Stage, errors, http_get, run, seriatim};
+use super::load::{AcknowledgedOutcomes, BackgroundLoad, assert_outcomes_unchanged, commit_with_retries, total_held};
+use super::runner::{BINARY, Host, LEDGER, RunbookRunner, RunningProcess, errors, http_get, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Take a backup", "Restore"];
@@ -64,10 +64,10 @@ fn outputs_of(transaction: &SignedTransaction, reported: &BTreeSet<ledger::Trans
 }
 
 /// Kills the node during a backup. The command must fail with advice, and leave no complete backup.
-async fn interrupt_backup(stage: &mut Stage, serving: Running) {
+async fn interrupt_backup(stage: &mut RunbookRunner, serving: RunningProcess) {
     let line = "seriatim admin backup /backups/tuesday --endpoint b:7400 --bytes-per-second 65536";
     let arguments = stage.arguments('d', line);
-    let backup = Command::new(PROGRAM).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let backup = Command::new(BINARY).args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let files = stage.path("backups/tuesday/files");
     let has_files = || async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) };
     eventually(has_files).await;
@@ -87,7 +87,7 @@ async fn interrupt_backup(stage: &mut Stage, serving: Running) {
 }
 
 /// Follows the runbook to restore the backup onto three nodes and a validator.
-async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
+async fn restore(stage: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> {
     let place = stage.path("backups/monday").display().to_string();
     let data = stage.hosts[&'d'].data.display().to_string();
     let with_number = |number: &'static str, data: &str| {
@@ -134,8 +134,8 @@ async fn restore(stage: &mut Stage, head: &Head) -> Vec<Running> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_bring_a_ledger_back() {
-    let mut stage = Stage::new(PAGE);
-    let mut old: Vec<Running> = stage.start_cluster(&[]).await.into();
+    let mut stage = RunbookRunner::new(PAGE);
+    let mut old: Vec<RunningProcess> = stage.start_cluster(&[]).await.into();
     // The runbook never takes a backup from node a, so node a must be the leader here.
     let leader = "abc".find(stage.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
@@ -157,7 +157,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
 
     let client = stage.client("abc");
     settle(&client, 1).await;
-    let mut reported = Acknowledged::new();
+    let mut reported = AcknowledgedOutcomes::new();
     for _ in 0..30 {
         reported.push(commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await);
     }
@@ -181,7 +181,7 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     let manifest = fs::read(stage.path("backups/monday/manifest.json")).unwrap();
     let head = *node::backup::BackupManifest::read(&manifest).unwrap().head();
     assert!(printed.contains(&head.hash().to_string()), "{printed}");
-    let (kept, lost): (Acknowledged, Acknowledged) =
+    let (kept, lost): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
         reported.into_iter().partition(|(_, outcome)| sequence(outcome) < head.size);
     assert!(kept.len() > large.len() && lost.len() > 5, "the backup was taken under load");
 
@@ -246,9 +246,9 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     stage.all_ran_in(SECTIONS);
 }
 
-fn start_backup(stage: &Stage, letter: char, bytes_per_second: &str) -> (Child, PathBuf) {
+fn start_backup(stage: &RunbookRunner, letter: char, bytes_per_second: &str) -> (Child, PathBuf) {
     let place = stage.path(&format!("backups/{letter}"));
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(BINARY);
     command.args(["admin", "backup", place.to_str().unwrap(), "--endpoint", stage.grpc(letter)]);
     command.args(["--bytes-per-second", bytes_per_second]).stdout(Stdio::piped()).stderr(Stdio::piped());
     (command.spawn().unwrap(), place)
@@ -256,8 +256,8 @@ fn start_backup(stage: &Stage, letter: char, bytes_per_second: &str) -> (Child, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
-    let stage = Stage::new(PAGE);
-    let mut nodes: BTreeMap<char, Running> = "abc".chars().zip(stage.start_cluster(&[]).await).collect();
+    let stage = RunbookRunner::new(PAGE);
+    let mut nodes: BTreeMap<char, RunningProcess> = "abc".chars().zip(stage.start_cluster(&[]).await).collect();
     let leader = stage.wait_for_leader("abc").await;
     let follower = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
     let client = stage.client("abc");

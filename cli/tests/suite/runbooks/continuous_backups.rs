@@ -11,21 +11,21 @@ use seams::process::ChildProcess;
 use serde_json::Value;
 
 use super::clients::{eventually, in_time, issue, key};
-use super::load::{Acknowledged, assert_outcomes_unchanged, commit_with_retries};
-use super::runner::{Running, Stage, errors, http_get};
+use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, commit_with_retries};
+use super::runner::{RunbookRunner, RunningProcess, errors, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
-const RUN: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
+const BACKUPS_RUN_COMMAND: &str = "seriatim backups run /backups/venue --key-file backup.key --every 6h --log-every 10s --keep 30days --endpoint b:7400,c:7400";
 
-async fn three_nodes(stage: &Stage) -> Vec<Running> {
+async fn three_nodes(stage: &RunbookRunner) -> Vec<RunningProcess> {
     let nodes = stage.start_cluster(&[]).await.into();
     stage.wait_for_leader("abc").await;
     nodes
 }
 
 /// Commits some transactions, all at a later log time than the last. Returns the head after them.
-async fn commit_some(client: &Client, outcomes: &mut Acknowledged) -> Head {
+async fn commit_some(client: &Client, outcomes: &mut AcknowledgedOutcomes) -> Head {
     tokio::time::sleep(Duration::from_millis(20)).await;
     for quantity in 1..=5 {
         outcomes.push(commit_with_retries(client, issue(client, &key(1), key(2).party(), quantity).await).await);
@@ -34,7 +34,7 @@ async fn commit_some(client: &Client, outcomes: &mut Acknowledged) -> Head {
 }
 
 /// Runs a command with `--json` and returns its output. The command must fail if and only if the output names a fault.
-async fn json(stage: &Stage, line: &str) -> Value {
+async fn json(stage: &RunbookRunner, line: &str) -> Value {
     let command = stage.command(line.split(' ').chain(["--json"]).map(str::to_owned).collect());
     let output = in_time(tokio::process::Command::from(command).kill_on_drop(true).output()).await.unwrap();
     let printed: Value =
@@ -44,7 +44,7 @@ async fn json(stage: &Stage, line: &str) -> Value {
 }
 
 /// Waits until the metrics say that this head can be restored.
-async fn wait_until_backed_up(stage: &Stage, head: &Head) {
+async fn wait_until_backed_up(stage: &RunbookRunner, head: &Head) {
     let batch = || {
         let metrics = String::from_utf8(http_get(&stage.hosts[&'v'].http, "/metrics")?).unwrap();
         metrics.lines().find_map(|line| line.strip_prefix("seriatim_backup_batch ")?.parse::<u64>().ok())
@@ -59,7 +59,7 @@ fn objects(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Starts node 4, which has been restored on host `d`.
-async fn start_restored(stage: &Stage) -> Running {
+async fn start_restored(stage: &RunbookRunner) -> RunningProcess {
     let host = &stage.hosts[&'d'];
     let node = format!(
         "node --cluster venue --id 4 --data-dir {} --listen {} --http-listen {}",
@@ -73,15 +73,15 @@ async fn start_restored(stage: &Stage) -> Running {
 }
 
 /// Follows the runbook with a repository at `location`, whose objects are stored in `backups/venue`.
-async fn follow_the_page(mut stage: Stage, location: &str) {
+async fn follow_the_page(mut stage: RunbookRunner, location: &str) {
     let key_file = stage.path("backup.key").display().to_string();
     stage.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
     stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
     let mut nodes = three_nodes(&stage).await;
-    let (client, mut kept, mut lost) = (stage.client("abc"), Acknowledged::new(), Acknowledged::new());
+    let (client, mut kept, mut lost) = (stage.client("abc"), AcknowledgedOutcomes::new(), AcknowledgedOutcomes::new());
     stage.run_ok("seriatim key backup.key").await;
     let first = commit_some(&client, &mut kept).await;
-    let running = stage.start('v', RUN).await;
+    let running = stage.start('v', BACKUPS_RUN_COMMAND).await;
     wait_until_backed_up(&stage, &first).await;
     let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", stage.grpc('a'));
     assert_eq!(json(&stage, &second).await["fault"], "SecondWriter");
@@ -89,7 +89,7 @@ async fn follow_the_page(mut stage: Stage, location: &str) {
     // Kill the backup process, and the first node in its endpoint list.
     drop((running, nodes.remove(1)));
     let moment = commit_some(&client, &mut kept).await;
-    let running = stage.start('v', RUN).await;
+    let running = stage.start('v', BACKUPS_RUN_COMMAND).await;
     let last = commit_some(&client, &mut lost).await;
     wait_until_backed_up(&stage, &last).await;
     running.stop().await;
@@ -131,7 +131,7 @@ async fn follow_the_page(mut stage: Stage, location: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_moment_between_snapshots_is_restored_from_a_folder() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     let location = stage.path("backups/venue").display().to_string();
     follow_the_page(stage, &location).await;
 }
@@ -144,7 +144,7 @@ async fn a_moment_between_snapshots_is_restored_from_an_s3_server() {
         command.args(["serve", "s3", "--auth-key", "tester,secret"]).args(arguments);
         command
     };
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     let address = stage.hosts[&'f'].http.clone();
     fs::create_dir(stage.path("backups")).unwrap();
     let _server =
@@ -164,11 +164,11 @@ async fn a_moment_between_snapshots_is_restored_from_an_s3_server() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_share_files_expire_and_show_their_damage() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     let _nodes = three_nodes(&stage).await;
     let (client, folder) = (stage.client("a"), stage.path("repository"));
     let back_up = async |keep: &str| {
-        let head = commit_some(&client, &mut Acknowledged::new()).await;
+        let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
         (
             head.batch,
             json(
@@ -236,7 +236,7 @@ async fn snapshots_share_files_expire_and_show_their_damage() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
     let _nodes = three_nodes(&stage).await;
     let (folder, node) = (stage.path("repository").display().to_string(), stage.grpc('a'));
@@ -245,7 +245,7 @@ async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing(
     let before = json(&stage, &format!("{run} --once")).await["batch"].as_u64().unwrap();
     let client = stage.client_of("a", Duration::from_secs(9));
     let head = eventually(|| async {
-        let head = commit_some(&client, &mut Acknowledged::new()).await;
+        let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
         (stage.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
     })
     .await;
@@ -258,26 +258,26 @@ async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_successor_among_the_endpoints_is_skipped_and_unfinished_uploads_are_removed() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     let _nodes = three_nodes(&stage).await;
     let (client, folder) = (stage.client("a"), stage.path("repository"));
     let (place, old, new) = (folder.display(), stage.grpc('a'), stage.grpc('d'));
-    commit_some(&client, &mut Acknowledged::new()).await;
+    commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
     json(&stage, &format!("backups run {place} --once --endpoint {old}")).await;
     let data = stage.hosts[&'d'].data.display();
     json(&stage, &format!("restore {place} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
     assert!(objects(&folder.join("readers")).is_empty(), "a reader removes its pin");
-    commit_some(&client, &mut Acknowledged::new()).await;
+    commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
     json(&stage, &format!("backups run {place} --once --endpoint {old}")).await;
     let _successor = start_restored(&stage).await;
     for _ in 0..3 {
-        commit_some(&stage.client("d"), &mut Acknowledged::new()).await;
+        commit_some(&stage.client("d"), &mut AcknowledgedOutcomes::new()).await;
     }
 
     let unfinished = ["chunks/00-0#1", "log/1-2#2", "repository.json#1"].map(|name| folder.join(name));
     let notes = folder.join("notes#1");
     unfinished.iter().chain([&notes]).for_each(|file| fs::write(file, "half").unwrap());
-    let head = commit_some(&client, &mut Acknowledged::new()).await;
+    let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
     json(&stage, &format!("backups run {place} --once --endpoint {new},{old}")).await;
     assert!(notes.exists() && !unfinished.iter().any(|file| file.exists()));
     assert_eq!(json(&stage, &format!("backups run {place} --once --endpoint {new}")).await["fault"], "Forked");

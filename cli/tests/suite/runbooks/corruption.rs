@@ -8,25 +8,25 @@ use serde_json::Value;
 
 use super::clients::{commit_something, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::runner::{Stage, errors, http_get, run};
+use super::runner::{RunbookRunner, errors, http_get, run};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/corruption.md");
-const SCRUB: &str = "seriatim admin scrub --endpoint a:7400";
-const STATUS: &str = "seriatim admin status --endpoint a:7400";
+const SCRUB_COMMAND: &str = "seriatim admin scrub --endpoint a:7400";
+const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400";
 
 /// Takes a backup from one node, which also makes it write its tables to files.
-async fn back_up(stage: &Stage, letter: char, name: &str) -> Result<(), String> {
+async fn back_up(stage: &RunbookRunner, letter: char, name: &str) -> Result<(), String> {
     let output = run(&["admin", "backup", stage.path(name).to_str().unwrap(), "--endpoint", stage.grpc(letter)]).await;
     if output.status.success() { Ok(()) } else { Err(errors(&output)) }
 }
 
-fn tables(stage: &Stage, letter: char) -> PathBuf {
+fn tables(stage: &RunbookRunner, letter: char) -> PathBuf {
     let ledger = stage.hosts[&letter].data.join("ledger");
     ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER")).unwrap().trim())
 }
 
 /// Flips a bit in each file of the owners' index, which applying entries never reads.
-fn corrupt_owners(stage: &Stage, letter: char) {
+fn corrupt_owners(stage: &RunbookRunner, letter: char) {
     let files = fs::read_dir(tables(stage, letter)).unwrap().map(|entry| entry.unwrap().path());
     let files = files
         .filter(|path| path.extension().is_some_and(|it| it == "sst"))
@@ -39,7 +39,7 @@ fn corrupt_owners(stage: &Stage, letter: char) {
 }
 
 /// Waits for a status, and requires the startup and liveness probes to pass all the while.
-async fn wait_for_status(stage: &Stage, letter: char, is_expected: impl Fn(&Value) -> bool) {
+async fn wait_for_status(stage: &RunbookRunner, letter: char, is_expected: impl Fn(&Value) -> bool) {
     eventually(|| async {
         for probe in ["/health/live", "/health/startup"] {
             assert!(http_get(&stage.hosts[&letter].http, probe).is_some(), "{probe} fails");
@@ -55,18 +55,18 @@ fn is_repaired(status: &Value) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     let [_one, _two, three] = stage.start_cluster(&["--scrub-interval", "off"]).await;
     let load = BackgroundLoad::start(stage.client("ab"));
     load.wait_for_progress().await;
     let transfer = ["admin", "transfer-leader", "2", "--endpoint", stage.grpc('b')];
     eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
     back_up(&stage, 'b', "intact").await.unwrap();
-    assert_eq!(stage.run_ok(SCRUB).await.matches("clean").count(), 3);
+    assert_eq!(stage.run_ok(SCRUB_COMMAND).await.matches("clean").count(), 3);
 
     three.stop().await;
     corrupt_owners(&stage, 'b');
-    let scrubbed = stage.run_on('d', SCRUB).await;
+    let scrubbed = stage.run_on('d', SCRUB_COMMAND).await;
     let shown = String::from_utf8(scrubbed.stdout).unwrap();
     assert_eq!(scrubbed.status.code(), Some(1));
     assert!(
@@ -83,16 +83,16 @@ async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
     assert_outcomes_unchanged(&stage.client("b"), &load.stop().await).await;
     assert_same_ledger(&stage, "abc").await;
     assert!(stage.hosts[&'b'].data.join("ledger/quarantine/ledger-1").is_dir());
-    stage.run_ok(SCRUB).await;
-    assert!(stage.run_ok(STATUS).await.contains("WARNING: node 2: the node has recovered from corruption"));
+    stage.run_ok(SCRUB_COMMAND).await;
+    assert!(stage.run_ok(STATUS_COMMAND).await.contains("WARNING: node 2: the node has recovered from corruption"));
     stage.run_ok("seriatim admin scrub --node 2 --clear-warning --endpoint a:7400").await;
-    assert!(!stage.run_ok(STATUS).await.contains("corrupt"));
+    assert!(!stage.run_ok(STATUS_COMMAND).await.contains("corrupt"));
     stage.all_ran();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_lost_its_tables_stays_live_until_a_source_returns() {
-    let stage = Stage::new("");
+    let stage = RunbookRunner::new("");
     let [one, two, three] = stage.start_cluster(&["--log-bytes-max", "8192"]).await;
     let client = stage.client("abc");
     while stage.own_status('b').await["purged_index"] == 0 {
@@ -114,7 +114,7 @@ async fn a_node_that_has_lost_its_tables_stays_live_until_a_source_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
-    let stage = Stage::new("");
+    let stage = RunbookRunner::new("");
     let _nodes = stage.start_cluster(&["--scrub-interval", "off"]).await;
     let scrub = ["admin", "scrub", "--node", "2", "--endpoint", stage.grpc('b')];
     let names = ["log/FORMAT", "log/IDENTITY", "ledger/FORMAT", "ledger/IDENTITY", "ledger/CURRENT_LEDGER", "node.key"];

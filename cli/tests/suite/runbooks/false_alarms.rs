@@ -12,25 +12,25 @@ use ledger::Quantity;
 use serde_json::{Value, json};
 
 use super::alarms::{
-    PROVER, attest, attest_from, diagnose, fails, fingerprint, new_stage, passes, refuted, spawn_prover,
+    PROVER_HOST, attest, attest_from, diagnose, fails, fingerprint, new_stage, passes, refuted, spawn_prover,
     wait_for_conditions, wait_for_prover, words,
 };
 use super::clients::{asset, commit_something, eventually, in_time, key};
 use super::roles::{key_file, wait_for_node_keys};
-use super::runner::{Running, Stage, http_get};
+use super::runner::{RunbookRunner, RunningProcess, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
 const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prover is wrong"];
-const DESK: char = 'v';
+const DESK_HOST: char = 'v';
 
-async fn start_desk(stage: &Stage) -> Running {
-    let (host, node) = (&stage.hosts[&DESK], stage.grpc('a'));
+async fn start_desk(stage: &RunbookRunner) -> RunningProcess {
+    let (host, node) = (&stage.hosts[&DESK_HOST], stage.grpc('a'));
     let line = format!("desk --endpoints {node} --http-listen {} --data-dir {}", host.http, host.data.display());
     stage.start_process("desk", words(&line)).await
 }
 
-async fn post(stage: &Stage, path: &str, body: Value) -> Value {
-    let host = &stage.hosts[&DESK];
+async fn post(stage: &RunbookRunner, path: &str, body: Value) -> Value {
+    let host = &stage.hosts[&DESK_HOST];
     let token = fs::read_to_string(host.data.join("admin.token")).unwrap();
     let request = hyper::Request::post(format!("http://{}/v1/{path}", host.http))
         .header("authorization", format!("Bearer {}", token.trim()))
@@ -41,15 +41,15 @@ async fn post(stage: &Stage, path: &str, body: Value) -> Value {
 }
 
 /// Settles through the desk, and returns the batch.
-async fn settle(stage: &Stage, reference: &str) -> u64 {
+async fn settle(stage: &RunbookRunner, reference: &str) -> u64 {
     let issue = json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": "9 X@alice" });
     post(stage, "settlements", issue).await["batch"].as_u64().unwrap()
 }
 
 /// Waits until the desk has stored proofs with these verdicts (true for PROVED), in the order of their transactions.
-async fn wait_for_stored_proofs(stage: &Stage, expected: &[&[bool]]) {
+async fn wait_for_stored_proofs(stage: &RunbookRunner, expected: &[&[bool]]) {
     eventually(|| async {
-        let journal = rusqlite::Connection::open(stage.hosts[&DESK].data.join("journal.sqlite")).unwrap();
+        let journal = rusqlite::Connection::open(stage.hosts[&DESK_HOST].data.join("journal.sqlite")).unwrap();
         let mut query = journal.prepare("SELECT proof FROM proofs ORDER BY sequence").unwrap();
         let verdicts = query.query_map([], |row| {
             let proof: client::TransactionProof = borsh::from_slice(&row.get::<_, Vec<u8>>(0)?).unwrap();
@@ -68,14 +68,14 @@ async fn first_batch_of(client: &Client, key: &str) -> u64 {
     all.find(|it| it.prover.to_string() == key).unwrap().findings.statement.first_batch
 }
 
-async fn add_prover(stage: &Stage, name: &str) -> (String, String) {
+async fn add_prover(stage: &RunbookRunner, name: &str) -> (String, String) {
     let (file, key) = key_file(stage, name).await;
     passes(stage, &format!("admin add-prover {key}")).await;
     (file, key)
 }
 
 /// Runs a prover until it has caught up, which leaves a checkpoint at the newest batch.
-async fn catch_up(stage: &Stage, machine: char, (file, key): &(String, String), flags: &str) {
+async fn catch_up(stage: &RunbookRunner, machine: char, (file, key): &(String, String), flags: &str) {
     let prover = spawn_prover(stage, machine, 'a', file, flags).ready().await;
     wait_for_prover(&stage.client("a"), key).await;
     prover.stop().await;
@@ -87,15 +87,15 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     let _nodes = stage.start_cluster(&[]).await;
     let (client, node_keys) = (stage.client("abc"), wait_for_node_keys(&stage).await.join(","));
     let old = add_prover(&stage, "prover-1.key").await;
-    catch_up(&stage, PROVER, &old, "").await;
+    catch_up(&stage, PROVER_HOST, &old, "").await;
     passes(&stage, "trust init").await;
     passes(&stage, "verify ledger --save-replay early.copy").await;
     let (desk, (old_file, old)) = (start_desk(&stage).await, old);
     post(&stage, "parties", json!({ "name": "alice" })).await;
     let batch = settle(&stage, "disputed").await;
     attest(&client, &old_file, batch, refuted()).await;
-    let prover = spawn_prover(&stage, PROVER, 'a', &old_file, "").ready().await;
-    for machine in [DESK, PROVER] {
+    let prover = spawn_prover(&stage, PROVER_HOST, 'a', &old_file, "").ready().await;
+    for machine in [DESK_HOST, PROVER_HOST] {
         wait_for_conditions(&stage, machine, &["proof_refuted"]).await;
         assert!(http_get(&stage.hosts[&machine].http, "/health/ready").is_some());
     }
@@ -113,7 +113,7 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await;
     let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
                 --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
-    let _prover = stage.start(PROVER, line).await;
+    let _prover = stage.start(PROVER_HOST, line).await;
     wait_for_prover(&client, &new).await;
     assert_eq!(first_batch_of(&client, &new).await, batch);
 
@@ -129,7 +129,7 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     drop(desk);
     passes(&stage, &format!("trust update --accept {}", fingerprint(&stage, 'a').await)).await;
     let _desk = start_desk(&stage).await;
-    wait_for_conditions(&stage, DESK, &["proof_refuted"]).await;
+    wait_for_conditions(&stage, DESK_HOST, &["proof_refuted"]).await;
 
     stage.run_ok("seriatim admin remove-prover OLD-PROVER-KEY --endpoint a:7400").await;
     stage.replacements.push(("FINGERPRINT", fingerprint(&stage, 'a').await));
@@ -137,8 +137,8 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     let audit = stage.run_ok("seriatim verify ledger --endpoint a:7400,b:7400,c:7400").await;
     assert!(audit.lines().any(|line| line.starts_with("superseded: ") && line.contains(&old)), "{audit}");
     stage.all_ran_in(SECTIONS);
-    wait_for_conditions(&stage, DESK, &[]).await;
-    wait_for_conditions(&stage, PROVER, &[]).await;
+    wait_for_conditions(&stage, DESK_HOST, &[]).await;
+    wait_for_conditions(&stage, PROVER_HOST, &[]).await;
     wait_for_stored_proofs(&stage, &[&[true], &[true]]).await;
     assert_eq!(passes(&stage, fetch_proof).await["attested"], true);
     passes(&stage, "verify proof it.proof").await;
@@ -146,7 +146,7 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
 }
 
 /// Checks audits and backups of the ledger after recovery. `keys` holds flags that trust only the new prover.
-async fn check_recovered_ledger(stage: &Stage, keys: &str, old: &str, batch: u64) {
+async fn check_recovered_ledger(stage: &RunbookRunner, keys: &str, old: &str, batch: u64) {
     for flags in [
         format!("--to {batch} --save-replay late.copy"),
         format!("--from {}", batch + 1),
@@ -168,7 +168,7 @@ async fn check_recovered_ledger(stage: &Stage, keys: &str, old: &str, batch: u64
     fails(stage, &format!("verify ledger {keys},{old} --to {newest}"), "admin remove-prover").await;
 }
 
-async fn govern(stage: &Stage, change: &str) {
+async fn govern(stage: &RunbookRunner, change: &str) {
     passes(stage, &format!("admin {change} --prepare change.txt")).await;
     passes(stage, "admin sign change.txt --key-file governor.key").await;
     passes(stage, "admin submit change.txt").await;
@@ -190,7 +190,7 @@ async fn governors_supersede_the_verdicts_of_two_required_provers() {
         attest(&client, file, 1, Verdict::Proved).await;
         attest(&client, file, batch, verdict).await;
     }
-    wait_for_conditions(&stage, DESK, &["proof_refuted", "proof_inconclusive"]).await;
+    wait_for_conditions(&stage, DESK_HOST, &["proof_refuted", "proof_inconclusive"]).await;
 
     // the old keys are removed before their successors start
     let new = [key_file(&stage, "3.key").await, key_file(&stage, "4.key").await];
@@ -213,7 +213,7 @@ async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
     let _nodes = stage.start_cluster(&[]).await;
     let (client, node_keys) = (stage.client("abc"), wait_for_node_keys(&stage).await.join(","));
     let mut current = add_prover(&stage, "first.key").await;
-    catch_up(&stage, PROVER, &current, "").await;
+    catch_up(&stage, PROVER_HOST, &current, "").await;
     let mut audit = format!("verify ledger --json --cluster venue --node-key {node_keys} --prover-key {}", current.1);
     for (round, names_predecessor) in [true, false].into_iter().enumerate() {
         let batch = commit_something(&client).await;
@@ -222,12 +222,12 @@ async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
         let skipping = add_prover(&stage, &format!("skipping-{round}.key")).await;
         attest(&client, &skipping.0, batch + 1, Verdict::Proved).await;
         passes(&stage, &format!("admin remove-prover {}", current.1)).await;
-        catch_up(&stage, PROVER, &skipping, "").await;
+        catch_up(&stage, PROVER_HOST, &skipping, "").await;
         current = add_prover(&stage, &format!("new-{round}.key")).await;
         audit = format!("{audit},{},{}", skipping.1, current.1);
         fails(&stage, &audit, "To supersede the verdict").await;
         let flags = if names_predecessor { format!("--succeeds {}", skipping.1) } else { String::new() };
-        catch_up(&stage, PROVER, &current, &flags).await;
+        catch_up(&stage, PROVER_HOST, &current, &flags).await;
         assert_eq!(passes(&stage, &audit).await["superseded"][round]["first_batch"], batch);
     }
 }
@@ -239,7 +239,7 @@ async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledg
     wait_for_node_keys(&stage).await;
     let (client, old) = (stage.client_of("abc", Duration::from_secs(9)), add_prover(&stage, "old.key").await);
     passes(&stage, "admin keep-history 10s").await;
-    let prover = spawn_prover(&stage, PROVER, 'a', &old.0, "").ready().await;
+    let prover = spawn_prover(&stage, PROVER_HOST, 'a', &old.0, "").ready().await;
     let mut replay = checker::Replay::genesis(ledger::ClusterId::of_name("venue"), 0, 1);
     while client.attestations_of(1).await.is_ok() {
         let batch = commit_something(&client).await;
@@ -255,10 +255,10 @@ async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledg
     // Each restart writes a checkpoint, and normally only the newest two are retained.
     for _ in 0..4 {
         commit_something(&client).await;
-        catch_up(&stage, PROVER, &old, "").await;
+        catch_up(&stage, PROVER_HOST, &old, "").await;
     }
-    let prover = spawn_prover(&stage, PROVER, 'a', &old.0, "").ready().await;
-    wait_for_conditions(&stage, PROVER, &["proof_inconclusive"]).await;
+    let prover = spawn_prover(&stage, PROVER_HOST, 'a', &old.0, "").ready().await;
+    wait_for_conditions(&stage, PROVER_HOST, &["proof_inconclusive"]).await;
     stage.replacements.push(("BATCH", batch.to_string()));
     stage.download("curl -fsS 'http://prover:7680/v1/replay-copy?before=BATCH' >replay.copy").await;
     prover.stop().await;

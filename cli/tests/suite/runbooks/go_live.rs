@@ -7,17 +7,17 @@ use std::process::Output;
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::runner::{Running, Stage, errors, run};
+use super::runner::{RunbookRunner, RunningProcess, errors, run};
 
-struct Site {
-    stage: Stage,
+struct Deployment {
+    stage: RunbookRunner,
     directory: String,
     endpoints: String,
 }
 
-impl Site {
+impl Deployment {
     async fn new(options: &[&str]) -> Self {
-        let stage = Stage::new("");
+        let stage = RunbookRunner::new("");
         let directory = stage.path("venue").display().to_string();
         let endpoints = ['a', 'b', 'c'].map(|host| stage.grpc(host)).join(",");
         let init = ["init", &directory, "--platform", "package", "--hosts", "a,b,c"];
@@ -26,7 +26,7 @@ impl Site {
     }
 
     /// Starts a process with the certificate of this name among a host's files.
-    fn spawn(&self, name: &str, host: char, certificate: &str, arguments: &[&str]) -> Running {
+    fn spawn(&self, name: &str, host: char, certificate: &str, arguments: &[&str]) -> RunningProcess {
         let file = |name: &str| format!("{}/hosts/{host}/{name}", self.directory);
         let tls = [
             format!("--tls-ca={}", file("ca.crt")),
@@ -37,7 +37,7 @@ impl Site {
         self.stage.spawn(name, arguments.chain(tls).collect())
     }
 
-    fn spawn_node(&self, host: char) -> Running {
+    fn spawn_node(&self, host: char) -> RunningProcess {
         let own = &self.stage.hosts[&host];
         let members: Vec<String> = (1..).zip(self.endpoints.split(',')).map(|(id, it)| format!("{id}={it}")).collect();
         let (members, data) = (members.join(","), own.data.display().to_string());
@@ -49,7 +49,7 @@ impl Site {
         self.spawn(&format!("node-{host}"), host, "node", &arguments.concat())
     }
 
-    fn spawn_prover(&self, host: char) -> Running {
+    fn spawn_prover(&self, host: char) -> RunningProcess {
         let name = format!("prover-{host}");
         let [data, archive] = [name.as_str(), "repository"].map(|it| self.stage.path(it).display().to_string());
         let key = format!("{}/hosts/a/backup.key", self.directory);
@@ -65,7 +65,7 @@ impl Site {
         self.spawn(&name, host, "prover", &arguments.concat())
     }
 
-    fn spawn_backups(&self) -> Running {
+    fn spawn_backups(&self) -> RunningProcess {
         let repository = self.stage.path("repository").display().to_string();
         let arguments = [
             &["backups", "run", &repository, "--key-file", "/etc/seriatim/backup.key"][..],
@@ -126,7 +126,7 @@ fn json(output: &Output) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_node() {
-    let site = Site::new(&["--no-governors", "--backups", "/var/lib/seriatim/backups", "--private"]).await;
+    let site = Deployment::new(&["--no-governors", "--backups", "/var/lib/seriatim/backups", "--private"]).await;
     site.choose_governors(["x", "y", "z"]).await;
     let early = site.command("init", &["--finish", "--timeout", "0s"]).await;
     assert!(!early.status.success() && errors(&early).contains("check that the cluster is running"));
@@ -191,7 +191,7 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn declined_protections_are_reported_as_accepted() {
-    let site = Site::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
+    let site = Deployment::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
     let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     let report: Value = serde_json::from_str(&succeeded(site.command("init", &["--finish"]).await)).unwrap();
     let accepted = report["checks"].as_array().unwrap().iter().filter(|check| check["verdict"] == "accepted");
@@ -213,7 +213,7 @@ async fn declined_protections_are_reported_as_accepted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_formed_with_an_old_protocol_is_raised_before_it_is_hardened() {
-    let mut site = Site::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
+    let mut site = Deployment::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
     site.stage.limit_protocol(Some("4"));
     let old = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("retention").await;

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::clients::{commit_something, eventually};
 use super::governors::{done, public_key, sign};
 use super::load::assert_same_ledger;
-use super::runner::{LEDGER, Stage, errors, http_get, seriatim};
+use super::runner::{LEDGER, RunbookRunner, errors, http_get, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore a ledger with governors"];
@@ -16,13 +16,13 @@ async fn printed(line: String) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn addresses(stage: &Stage, hosts: [char; 3]) -> String {
+fn addresses(stage: &RunbookRunner, hosts: [char; 3]) -> String {
     hosts.map(|host| stage.grpc(host)).join(",")
 }
 
 /// Backs a governed cluster up into a directory, and from another node into a repository. Returns both. As in the package
 /// guide, the cluster requires two certificates and its nodes are the only validators.
-async fn back_up_and_lose(stage: &Stage) -> [String; 2] {
+async fn back_up_and_lose(stage: &RunbookRunner) -> [String; 2] {
     let _old = stage.start_cluster(&["--validators", &addresses(stage, ['a', 'b', 'c'])]).await;
     let governors = [public_key(stage, "ann.key").await, public_key(stage, "bob.key").await].join(",");
     done(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
@@ -39,7 +39,7 @@ async fn back_up_and_lose(stage: &Stage) -> [String; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     for file in ["ann.key", "bob.key", "restore.txt"] {
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }

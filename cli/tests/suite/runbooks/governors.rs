@@ -9,51 +9,51 @@ use serde_json::{Value, json};
 
 use super::clients::{commit_something, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::runner::{LEDGER, Running, Stage, errors, http_get, run, seriatim};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, http_get, run, seriatim};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
 const FILES: [&str; 9] =
     ["ann.key", "bob.key", "cat.key", "dan.key", "appoint.txt", "history.txt", "void.txt", "replace.txt", "rotate.txt"];
 
 /// Runs `seriatim admin` against node a. Arguments that end in `.txt` or `.key` name files in the runner's directory.
-async fn admin(stage: &Stage, line: &str) -> Output {
+async fn admin(stage: &RunbookRunner, line: &str) -> Output {
     let is_file = |word: &str| word.ends_with(".txt") || word.ends_with(".key");
     let word = |word: &str| if is_file(word) { stage.path(word).display().to_string() } else { word.to_owned() };
     seriatim(format!("admin {line} --endpoint {}", stage.grpc('a')).split(' ').map(word).collect()).await
 }
 
-pub(super) async fn done(stage: &Stage, line: &str) -> String {
+pub(super) async fn done(stage: &RunbookRunner, line: &str) -> String {
     let output = admin(stage, line).await;
     assert!(output.status.success(), "{line}: {}", errors(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn refused(stage: &Stage, line: &str, expected: &str) {
+async fn refused(stage: &RunbookRunner, line: &str, expected: &str) {
     let output = admin(stage, line).await;
     assert!(!output.status.success() && errors(&output).contains(expected), "{line}: {}", errors(&output));
 }
 
-async fn shown(stage: &Stage, line: &str) -> Value {
+async fn shown(stage: &RunbookRunner, line: &str) -> Value {
     serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
 }
 
-pub(super) async fn sign(stage: &Stage, file: &str, governors: &[&str]) {
+pub(super) async fn sign(stage: &RunbookRunner, file: &str, governors: &[&str]) {
     for governor in governors {
         done(stage, &format!("sign {file} --key-file {governor}.key")).await;
     }
 }
 
-pub(super) async fn public_key(stage: &Stage, file: &str) -> String {
+pub(super) async fn public_key(stage: &RunbookRunner, file: &str) -> String {
     let printed = run(&["key", stage.path(file).to_str().unwrap()]).await;
     String::from_utf8(printed.stdout).unwrap().trim().to_owned()
 }
 
-fn get(stage: &Stage, path: &str) -> Value {
+fn get(stage: &RunbookRunner, path: &str) -> Value {
     serde_json::from_slice(&http_get(&stage.hosts[&'a'].http, path).unwrap()).unwrap()
 }
 
 /// Submits a change file over HTTP, and returns the whole response.
-async fn post(stage: &Stage, file: &str) -> String {
+async fn post(stage: &RunbookRunner, file: &str) -> String {
     let body =
         json!({ "change": shown(stage, &format!("show-change {file}")).await["change"]["canonical"] }).to_string();
     let mut stream = TcpStream::connect(&stage.hosts[&'a'].http).unwrap();
@@ -64,7 +64,7 @@ async fn post(stage: &Stage, file: &str) -> String {
 }
 
 /// Starts a validator, and waits until every node uses it.
-async fn start_validator(stage: &Stage) -> (Running, String) {
+async fn start_validator(stage: &RunbookRunner) -> (RunningProcess, String) {
     let key = public_key(stage, "validator.key").await;
     done(stage, &format!("add-validator {key}")).await;
     let (host, nodes) = (&stage.hosts[&'v'], ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(","));
@@ -83,7 +83,7 @@ async fn start_validator(stage: &Stage) -> (Running, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     for file in FILES {
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }
@@ -112,7 +112,7 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
     stage.all_ran();
 }
 
-async fn appoint(stage: &mut Stage, validator_key: &str) {
+async fn appoint(stage: &mut RunbookRunner, validator_key: &str) {
     for (name, placeholder) in [("ann", "ANN-KEY"), ("bob", "BOB-KEY"), ("cat", "CAT-KEY")] {
         let key = stage.run_ok(&format!("seriatim key --governor {name}.key")).await;
         stage.replacements.push((placeholder, key.trim().to_owned()));
@@ -166,7 +166,7 @@ async fn appoint(stage: &mut Stage, validator_key: &str) {
     assert!(has("seriatim_stolen_keys_needed", " 2") && has("seriatim_restore_awaits_governors", " 0"));
 }
 
-async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
+async fn change_a_setting(stage: &mut RunbookRunner, validator_key: &str) {
     // Repeat commands that change nothing, as deployments do at every start.
     assert_eq!(done(stage, &format!("add-validator {validator_key}")).await, "nothing to change\n");
     done(stage, &format!("join 3 {}", stage.grpc('c'))).await;
@@ -202,7 +202,7 @@ async fn change_a_setting(stage: &mut Stage, validator_key: &str) {
     assert!(page["next"].is_null(), "{page}");
 }
 
-async fn replace_a_node(stage: &mut Stage) -> Running {
+async fn replace_a_node(stage: &mut RunbookRunner) -> RunningProcess {
     let lost_key = public_key(stage, "b/node.key").await;
     fs::remove_dir_all(&stage.hosts[&'b'].data).unwrap();
     let node = stage.spawn_line(
@@ -235,7 +235,7 @@ async fn replace_a_node(stage: &mut Stage) -> Running {
     node
 }
 
-async fn replace_a_governor(stage: &mut Stage) {
+async fn replace_a_governor(stage: &mut RunbookRunner) {
     let key = stage.run_ok("seriatim key --governor dan.key").await;
     stage.replacements.push(("DAN-KEY", key.trim().to_owned()));
     stage.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
@@ -250,7 +250,7 @@ async fn replace_a_governor(stage: &mut Stage) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_name_each_other_as_validators_give_two_certificates() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     let all = ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(",");
     let _nodes = stage.start_cluster(&["--validators", &all]).await;
     done(&stage, "require-certificates 2").await;

@@ -11,7 +11,7 @@ use client::party_file::PartyFile;
 use serde_json::Value;
 
 use super::restore_hold::{attempt, json, spawn};
-use super::runner::{Running, Stage};
+use super::runner::{RunbookRunner, RunningProcess};
 use Step::*;
 
 #[derive(Debug, Clone, Copy)]
@@ -44,15 +44,15 @@ fn steps_of(seed: u64) -> Vec<Step> {
     blake3::hash(&seed.to_le_bytes()).as_bytes().chunks(2).map(draw).collect()
 }
 
-struct Owner {
-    stage: Stage,
-    node: Option<Running>,
+struct WalletOwner {
+    stage: RunbookRunner,
+    node: Option<RunningProcess>,
     node_id: u64,
     /// The injected bug: after a restore, the new key's file is chosen by the policy version alone.
     reuses_files: bool,
 }
 
-impl Owner {
+impl WalletOwner {
     async fn run(&self, line: &str) -> Value {
         json(&self.stage, 'a', line).await
     }
@@ -154,9 +154,9 @@ impl Owner {
 }
 
 async fn check(steps: &[Step], reuses_files: bool) -> Result<(), String> {
-    let stage = Stage::with_quick_elections("");
+    let stage = RunbookRunner::with_quick_elections("");
     let node = Some(spawn(&stage, 'a', "--id 1 --initialize").ready().await);
-    let mut owner = Owner { stage, node, node_id: 1, reuses_files };
+    let mut owner = WalletOwner { stage, node, node_id: 1, reuses_files };
     owner.wallet("keygen").await;
     owner.run("key --policy recovery.key").await;
     owner.wallet("issue CASH 1").await;

@@ -7,11 +7,11 @@ use ledger::{AssetType, Contract, Party};
 use tokio::task::JoinHandle;
 
 use super::clients::{eventually, in_time, issue, key};
-use super::pace::Pace;
-use super::runner::Stage;
+use super::pace::LoadThrottle;
+use super::runner::RunbookRunner;
 
 /// Transactions with the outcomes that clients received. These must never change.
-pub(crate) type Acknowledged = Vec<(SignedTransaction, Outcome)>;
+pub(crate) type AcknowledgedOutcomes = Vec<(SignedTransaction, Outcome)>;
 
 pub(crate) async fn commit_with_retries(
     client: &Client,
@@ -26,8 +26,8 @@ pub(crate) async fn commit_with_retries(
 
 /// Submits one transaction after another until it is stopped.
 pub(crate) struct BackgroundLoad {
-    outcomes: Arc<Mutex<Acknowledged>>,
-    pace: Pace,
+    outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
+    pace: LoadThrottle,
     task: JoinHandle<()>,
 }
 
@@ -35,7 +35,7 @@ impl BackgroundLoad {
     pub(crate) fn start(client: Client) -> Self {
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&outcomes);
-        let pace = Pace::default();
+        let pace = LoadThrottle::default();
         let paced = pace.clone();
         let task = tokio::spawn(async move {
             loop {
@@ -61,7 +61,7 @@ impl BackgroundLoad {
     }
 
     /// Stops the load. Returns all recorded outcomes.
-    pub(crate) async fn stop(self) -> Acknowledged {
+    pub(crate) async fn stop(self) -> AcknowledgedOutcomes {
         self.task.abort();
         drop(self.task.await);
         self.outcomes.lock().unwrap().drain(..).collect()
@@ -69,7 +69,7 @@ impl BackgroundLoad {
 }
 
 /// Sends each transaction again and checks that its outcome is unchanged.
-pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &Acknowledged) {
+pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &AcknowledgedOutcomes) {
     for (transaction, outcome) in outcomes {
         let again = in_time(client.submit(transaction)).await;
         let (Outcome::Committed { record, batch }, Outcome::Committed { record: first, batch: first_batch }) =
@@ -82,7 +82,7 @@ pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &Acknow
 }
 
 /// Checks that these nodes have the same ledger.
-pub(crate) async fn assert_same_ledger(stage: &Stage, letters: &str) {
+pub(crate) async fn assert_same_ledger(stage: &RunbookRunner, letters: &str) {
     let newest = in_time(stage.client(letters).head(Consistency::Linearizable)).await.unwrap().head;
     for letter in letters.chars() {
         let own = stage.client(&letter.to_string());

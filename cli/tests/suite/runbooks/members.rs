@@ -15,14 +15,14 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::clients::{asset, commit_something, eventually, in_time, issue, key};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::runner::{Running, Stage, errors, run};
+use super::runner::{RunbookRunner, RunningProcess, errors, run};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
 /// A small log is purged early, so that new nodes need a snapshot.
-const SHORT_LOG: [&str; 2] = ["--log-bytes-max", "500000"];
+const SHORT_LOG_FLAGS: [&str; 2] = ["--log-bytes-max", "500000"];
 
 /// Returns the health that a node reports, or an empty string if the node does not respond.
-async fn health(stage: &Stage, letter: char) -> String {
+async fn health(stage: &RunbookRunner, letter: char) -> String {
     let printed = run(&["health", "ready", "--http", &stage.hosts[&letter].http]).await;
     String::from_utf8(printed.stdout).unwrap()
 }
@@ -43,8 +43,8 @@ fn later_node_command(number: usize, host: char) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
-    let mut stage = Stage::new(PAGE);
-    let mut nodes: BTreeMap<char, Running> = ('a'..='c')
+    let mut stage = RunbookRunner::new(PAGE);
+    let mut nodes: BTreeMap<char, RunningProcess> = ('a'..='c')
         .zip(1..)
         .map(|(host, number)| (host, stage.spawn_line(host, &first_node_command(number))))
         .collect();
@@ -93,7 +93,11 @@ async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
 }
 
 /// Removes node 2's disk and replaces the node as the runbook describes. Returns the path of the old disk.
-async fn lose_a_disk(stage: &mut Stage, nodes: &mut BTreeMap<char, Running>, load: &BackgroundLoad) -> String {
+async fn lose_a_disk(
+    stage: &mut RunbookRunner,
+    nodes: &mut BTreeMap<char, RunningProcess>,
+    load: &BackgroundLoad,
+) -> String {
     // Kill the node under load.
     drop(nodes.remove(&'b'));
     let lost = stage.path("lost");
@@ -112,7 +116,7 @@ async fn lose_a_disk(stage: &mut Stage, nodes: &mut BTreeMap<char, Running>, loa
 }
 
 /// The replaced node returns with its old data at another address.
-async fn start_on_old_disk(stage: &Stage, lost: &str, load: &BackgroundLoad) {
+async fn start_on_old_disk(stage: &RunbookRunner, lost: &str, load: &BackgroundLoad) {
     let term = async || stage.status('a').await["term"].as_u64().unwrap();
     let before = term().await;
     let place = &stage.hosts[&'f'];
@@ -130,9 +134,9 @@ async fn start_on_old_disk(stage: &Stage, lost: &str, load: &BackgroundLoad) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     // All nodes are killed twice: when the first node has begun to write its log, and when it has finished starting.
-    let start = || (1..=3).map(|number| stage.spawn_first(number, &[])).collect::<Vec<Running>>();
+    let start = || (1..=3).map(|number| stage.spawn_first(number, &[])).collect::<Vec<RunningProcess>>();
     let nodes = start();
     let log = stage.hosts[&'a'].data.join("log");
     eventually(|| async { log.exists().then_some(()) }).await;
@@ -177,13 +181,13 @@ async fn fill(client: &Client) {
 }
 
 /// A running `admin join`, with its output line by line.
-struct Joining {
+struct JoinProcess {
     process: Child,
     stderr: BufReader<std::process::ChildStderr>,
 }
 
-impl Joining {
-    fn start(stage: &Stage, number: &str, host: char, endpoints: &str) -> Self {
+impl JoinProcess {
+    fn start(stage: &RunbookRunner, number: &str, host: char, endpoints: &str) -> Self {
         let endpoints: Vec<&str> = endpoints.chars().map(|letter| stage.grpc(letter)).collect();
         let arguments = ["admin", "join", number, stage.grpc(host), "--endpoint", &endpoints.join(",")];
         let mut command = stage.command(arguments.map(str::to_owned).to_vec());
@@ -222,7 +226,7 @@ fn receives_a_snapshot(data: &Path) -> bool {
 }
 
 /// Kills a node as soon as it receives a snapshot.
-fn kill_during_snapshot(data: PathBuf, node: Running) -> JoinHandle<()> {
+fn kill_during_snapshot(data: PathBuf, node: RunningProcess) -> JoinHandle<()> {
     spawn_blocking(move || {
         while !receives_a_snapshot(&data) {
             std::thread::sleep(Duration::from_millis(1));
@@ -233,8 +237,8 @@ fn kill_during_snapshot(data: PathBuf, node: Running) -> JoinHandle<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
-    let stage = Stage::new(PAGE);
-    let _first = stage.start_cluster(&SHORT_LOG).await;
+    let stage = RunbookRunner::new(PAGE);
+    let _first = stage.start_cluster(&SHORT_LOG_FLAGS).await;
     stage.wait_for_leader("abc").await;
     let client = stage.client("abc");
     fill(&client).await;
@@ -246,7 +250,7 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
 
     let data = stage.hosts[&'d'].data.clone();
     let killed = kill_during_snapshot(data.clone(), stage.spawn_node('d', 4, &["node"]));
-    let joining = Joining::start(&stage, "4", 'd', "abc").added().await;
+    let joining = JoinProcess::start(&stage, "4", 'd', "abc").added().await;
     in_time(killed).await.unwrap();
     assert!(receives_a_snapshot(&data), "it was killed in the middle");
     assert!(!stage.voters('a').await.contains(&4), "it had not caught up");
@@ -262,7 +266,7 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
 }
 
 /// Polls without pause until a node lists another one as a voter, whether that is committed or not.
-async fn wait_until_listed_as_voter(stage: &Stage, letter: char, node: u64) {
+async fn wait_until_listed_as_voter(stage: &RunbookRunner, letter: char, node: u64) {
     let admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
     let looking = async {
         loop {
@@ -278,8 +282,8 @@ async fn wait_until_listed_as_voter(stage: &Stage, letter: char, node: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() {
-    let stage = Stage::with_quick_elections(PAGE);
-    let mut nodes: Vec<(char, usize, Running)> =
+    let stage = RunbookRunner::with_quick_elections(PAGE);
+    let mut nodes: Vec<(char, usize, RunningProcess)> =
         "abc".chars().zip(1..).map(|(letter, number)| (letter, number, stage.spawn_first(number, &[]))).collect();
     stage.wait_for_leader("abc").await;
     let load = BackgroundLoad::start(stage.client("abc"));
@@ -287,7 +291,7 @@ async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() 
     for (number, host, letters) in [(4, 'd', "abc"), (5, 'e', "abcd")] {
         let leader = stage.wait_for_leader(letters).await;
         nodes.push((host, number, stage.spawn_node(host, number, &["node"])));
-        let joining = Joining::start(&stage, &number.to_string(), host, letters).added().await;
+        let joining = JoinProcess::start(&stage, &number.to_string(), host, letters).added().await;
         if number == 5 {
             // the first leader is killed immediately, the second one during the change or right after it
             wait_until_listed_as_voter(&stage, leader, 5).await;
@@ -315,19 +319,19 @@ async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() 
 }
 
 /// The index of the last entry in a node's log.
-async fn last_log_index(stage: &Stage, letter: char) -> u64 {
+async fn last_log_index(stage: &RunbookRunner, letter: char) -> u64 {
     let mut admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
     in_time(admin.get_status(wire::GetStatusRequest {})).await.unwrap().into_inner().last_log_index
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
-    let stage = Stage::new(PAGE);
-    let mut nodes: BTreeMap<char, (usize, Running)> =
+    let stage = RunbookRunner::new(PAGE);
+    let mut nodes: BTreeMap<char, (usize, RunningProcess)> =
         "abc".chars().zip(1..).map(|(letter, number)| (letter, (number, stage.spawn_first(number, &[])))).collect();
     stage.wait_for_leader("abc").await;
     nodes.insert('d', (4, stage.spawn_node('d', 4, &["node"])));
-    let joined = Joining::start(&stage, "4", 'd', "abc").ended().await;
+    let joined = JoinProcess::start(&stage, "4", 'd', "abc").ended().await;
     assert!(joined.status.success(), "{}", errors(&joined));
     let leader = stage.wait_for_leader("abcd").await;
     let load = BackgroundLoad::start(stage.client("abcd"));
@@ -373,7 +377,7 @@ async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_admission_of_a_validator_waits_for_a_cluster_that_starts_late() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     let key = client::Key::from_seed([7; 32]).party().to_string();
     let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", stage.grpc('a')];
     let _admission = stage.spawn("admission", super::roles::owned(&arguments));

@@ -8,27 +8,27 @@ use std::time::Duration;
 
 use super::clients::{asset, commit_something, eventually, issue, key};
 use super::load::{assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::runner::{Running, Stage, errors, http_get, run};
+use super::runner::{RunbookRunner, RunningProcess, errors, http_get, run};
 
 /// Starts three nodes on hosts a, b and c, makes node a the leader, and commits a transaction.
-async fn three_nodes(stage: Stage) -> (Stage, [Running; 3]) {
+async fn three_nodes(stage: RunbookRunner) -> (RunbookRunner, [RunningProcess; 3]) {
     let nodes = stage.start_cluster(&[]).await;
     make_leader(&stage, "1").await;
     commit_something(&stage.client("a")).await;
     (stage, nodes)
 }
 
-async fn make_leader(stage: &Stage, number: &str) {
+async fn make_leader(stage: &RunbookRunner, number: &str) {
     eventually(|| async { admin(stage, 'a', &["transfer-leader", number]).await.ok() }).await;
 }
 
-async fn admin(stage: &Stage, letter: char, arguments: &[&str]) -> Result<String, String> {
+async fn admin(stage: &RunbookRunner, letter: char, arguments: &[&str]) -> Result<String, String> {
     let output = run(&[&["admin", "--endpoint", stage.grpc(letter)], arguments].concat()).await;
     if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(errors(&output)) }
 }
 
 /// Spawns a node on a machine, without `--members` unless the arguments have it.
-fn spawn(stage: &Stage, name: &str, (letter, data): (char, &Path), arguments: &str) -> Running {
+fn spawn(stage: &RunbookRunner, name: &str, (letter, data): (char, &Path), arguments: &str) -> RunningProcess {
     let place = &stage.hosts[&letter];
     let line = format!(
         "node --data-dir {} --listen {} --http-listen {} {arguments}",
@@ -39,7 +39,7 @@ fn spawn(stage: &Stage, name: &str, (letter, data): (char, &Path), arguments: &s
     stage.spawn(name, line.split(' ').map(str::to_owned).collect())
 }
 
-fn data(stage: &Stage, letter: char) -> &Path {
+fn data(stage: &RunbookRunner, letter: char) -> &Path {
     &stage.hosts[&letter].data
 }
 
@@ -48,7 +48,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Waits until a process exits by itself, asserts that its log contains `expected`, and returns its exit code.
-async fn exit_code(stage: &Stage, name: &str, process: Running, expected: &str) -> Option<i32> {
+async fn exit_code(stage: &RunbookRunner, name: &str, process: RunningProcess, expected: &str) -> Option<i32> {
     let code = process.ended().await;
     let log = fs::read_to_string(stage.path(&format!("{name}.log"))).unwrap();
     assert!(log.contains(expected), "{log}");
@@ -56,7 +56,7 @@ async fn exit_code(stage: &Stage, name: &str, process: Running, expected: &str) 
 }
 
 /// Waits until a machine's node has refused a message for this reason.
-async fn wait_for_refusal(stage: &Stage, letter: char, reason: &str) {
+async fn wait_for_refusal(stage: &RunbookRunner, letter: char, reason: &str) {
     let series = format!("seriatim_peer_refusals_total{{reason=\"{reason}\"}} ");
     eventually(|| async {
         let metrics = String::from_utf8(http_get(&stage.hosts[&letter].http, "/metrics")?).ok()?;
@@ -66,7 +66,7 @@ async fn wait_for_refusal(stage: &Stage, letter: char, reason: &str) {
 }
 
 /// Tries a transaction for long enough that a cluster with a majority would commit it.
-async fn commits(stage: &Stage, letter: char) -> bool {
+async fn commits(stage: &RunbookRunner, letter: char) -> bool {
     let client = client::Client::builder().endpoint(stage.grpc(letter)).deadline(Duration::from_secs(3));
     let client = client.connect().unwrap();
     let Ok(mut transaction) = client.begin().await else { return false };
@@ -78,7 +78,7 @@ async fn commits(stage: &Stage, letter: char) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_at_another_members_former_address_counts_once_and_a_new_node_can_take_its_own() {
-    let (stage, [_one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
+    let (stage, [_one, two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
     drop((two, three));
     // node 2 at the address of node 3, which is down; a new node at the address of node 2
     let two = spawn(&stage, "two", ('c', data(&stage, 'b')), "--cluster venue --id 2");
@@ -96,7 +96,7 @@ async fn a_node_at_another_members_former_address_counts_once_and_a_new_node_can
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majority_confirms_it() {
-    let (stage, [one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
+    let (stage, [one, two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
     drop(two);
     eventually(|| async { admin(&stage, 'a', &["remove", "2"]).await.ok() }).await;
     commit_something(&stage.client("a")).await;
@@ -122,13 +122,13 @@ async fn a_removed_node_gets_no_vote_from_an_empty_node_and_exits_once_a_majorit
     assert!(undo_removal(&stage, data(&stage, 'f')).await.unwrap_err().contains("contains no node data"));
 }
 
-async fn undo_removal(stage: &Stage, data: &Path) -> Result<String, String> {
+async fn undo_removal(stage: &RunbookRunner, data: &Path) -> Result<String, String> {
     admin(stage, 'f', &["undo-removal", "--data-dir", data.to_str().unwrap()]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restores_on_two_machines_accept_no_writes_until_one_joins_the_other_empty() {
-    let stage = Stage::with_quick_elections("");
+    let stage = RunbookRunner::with_quick_elections("");
     let _old = spawn(&stage, "old", ('a', data(&stage, 'a')), "--cluster venue --initialize").ready().await;
     let backup = stage.path("backup").display().to_string();
     admin(&stage, 'a', &["backup", &backup]).await.unwrap();
@@ -160,7 +160,7 @@ async fn restores_on_two_machines_accept_no_writes_until_one_joins_the_other_emp
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_and_another_ledger_take_no_notice_of_old_nodes() {
-    let (stage, [one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
+    let (stage, [one, two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
     let old = stage.status('a').await["incarnation"].clone();
     let (backup, restored) = (stage.path("backup").display().to_string(), data(&stage, 'd').display().to_string());
     admin(&stage, 'b', &["backup", &backup]).await.unwrap();
@@ -195,7 +195,7 @@ async fn a_restored_cluster_and_another_ledger_take_no_notice_of_old_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_log_is_an_empty_folder_does_not_start() {
-    let stage = Stage::with_quick_elections("");
+    let stage = RunbookRunner::with_quick_elections("");
     let lone = || spawn(&stage, "lone", ('a', data(&stage, 'a')), "--cluster venue --initialize");
     let node = lone();
     stage.ready('a').await;
@@ -209,7 +209,7 @@ async fn a_node_whose_log_is_an_empty_folder_does_not_start() {
 /// The disk copy is a snapshot of a running machine, so it records every start of that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
-    let (stage, [one, two, three]) = three_nodes(Stage::new("")).await;
+    let (stage, [one, two, three]) = three_nodes(RunbookRunner::new("")).await;
     let copied = stage.path("copy");
     two.pause();
     copy(data(&stage, 'b'), &copied);
@@ -236,7 +236,7 @@ async fn an_old_copy_of_a_disk_ends_and_stays_out_when_the_leader_is_gone() {
 /// contains it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_all_start_together_an_old_copy_does_not_outvote_the_member_with_the_commit() {
-    let (mut stage, [one, two, three]) = three_nodes(Stage::new("")).await;
+    let (mut stage, [one, two, three]) = three_nodes(RunbookRunner::new("")).await;
     let copied = stage.path("copy");
     two.pause();
     copy(data(&stage, 'b'), &copied);
@@ -262,7 +262,7 @@ async fn when_all_start_together_an_old_copy_does_not_outvote_the_member_with_th
 /// The evidence of the rollback is the last entry in the restarted member's log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_member_detects_an_old_copy_before_any_election() {
-    let (stage, [one, two, three]) = three_nodes(Stage::with_quick_elections("")).await;
+    let (stage, [one, two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
     let copied = stage.path("copy");
     drop(two);
     copy(data(&stage, 'b'), &copied);
@@ -283,7 +283,7 @@ async fn a_restarted_member_detects_an_old_copy_before_any_election() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clone_cannot_replace_a_running_or_rebooting_member() {
-    let (stage, [_one, _two, three]) = three_nodes(Stage::with_quick_elections("")).await;
+    let (stage, [_one, _two, three]) = three_nodes(RunbookRunner::with_quick_elections("")).await;
     let [equal, older] = ["equal", "older"].map(|name| stage.path(name));
     three.pause();
     [&equal, &older].into_iter().for_each(|to| copy(data(&stage, 'c'), to));
@@ -305,7 +305,7 @@ async fn a_clone_cannot_replace_a_running_or_rebooting_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lone_voter_accepts_a_clock_jump_only_if_told_and_prunes_nothing() {
     const CLOCK_JUMP: &str = "--cluster venue --clock-offset-ms 34560000000";
-    let stage = Stage::with_quick_elections("");
+    let stage = RunbookRunner::with_quick_elections("");
     let lone = |arguments: &str| spawn(&stage, "lone", ('a', data(&stage, 'a')), arguments);
     let node = lone("--cluster venue --initialize");
     stage.ready('a').await;
@@ -333,7 +333,7 @@ async fn a_lone_voter_accepts_a_clock_jump_only_if_told_and_prunes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_status_warns_of_a_grown_cluster_whose_first_node_would_form_another() {
-    let stage = Stage::with_quick_elections("");
+    let stage = RunbookRunner::with_quick_elections("");
     let _one = spawn(&stage, "one", ('a', data(&stage, 'a')), "--cluster venue --initialize");
     stage.ready('a').await;
     let alone = admin(&stage, 'a', &["status"]).await.unwrap();
@@ -346,7 +346,7 @@ async fn the_status_warns_of_a_grown_cluster_whose_first_node_would_form_another
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_stops_on_request_while_a_change_of_members_cannot_commit() {
-    let (stage, [one, two, three]) = three_nodes(Stage::new("")).await;
+    let (stage, [one, two, three]) = three_nodes(RunbookRunner::new("")).await;
     let before = stage.own_status('a').await["last_log_index"].as_u64();
     two.pause();
     three.pause();

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use service::http::HttpServer;
 use tls::{Authority, Identity, Role};
 
-use super::runner::{Stage, errors};
+use super::runner::{RunbookRunner, errors};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/object-storage.md");
 
@@ -52,7 +52,7 @@ async fn respond(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disabled() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     let _node = stage.start_alone('a', "--id 1 --initialize").await;
     let authority = Authority::make(&stage.path("authority")).unwrap();
     let issued = authority.issue(Role::Desk, &[], Duration::from_secs(86_400), &stage.path(""), "s3").unwrap();

@@ -9,17 +9,17 @@ use std::time::Duration;
 const BURST_REQUESTS: u32 = 20;
 /// The pause before each request after a burst. The pause is well below an election timeout, so a request still arrives
 /// during every outage.
-const PAUSE: Duration = Duration::from_millis(150);
+const REQUEST_PAUSE: Duration = Duration::from_millis(150);
 
 /// A throttle that holds the number of requests that may still be sent without a pause. Clones share the count.
 #[derive(Clone, Default)]
-pub(crate) struct Pace(Arc<AtomicU32>);
+pub(crate) struct LoadThrottle(Arc<AtomicU32>);
 
-impl Pace {
+impl LoadThrottle {
     /// Waits until the next request is due.
     pub(crate) async fn tick(&self) {
         if self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(REQUEST_PAUSE).await;
         }
     }
 

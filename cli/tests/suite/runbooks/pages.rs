@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::runner::{commands_of, sections_of};
 
-const HERE: &str = "tests/suite/runbooks";
-const PAGES: &str = "../docs/runbooks";
+const TESTS_DIRECTORY: &str = "tests/suite/runbooks";
+const RUNBOOKS_DIRECTORY: &str = "../docs/runbooks";
 
 /// Returns the path and content of each file in a directory that has the given extension.
 fn files(folder: &str, ending: &str) -> Vec<(PathBuf, String)> {
@@ -33,8 +33,9 @@ fn runs_section(source: &str, page: &str, title: &str) -> bool {
 
 #[test]
 fn every_section_has_a_test_that_runs_all_of_its_commands() {
-    let (pages, mut sources) = (files(PAGES, "md"), files(HERE, "rs"));
-    let parts = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(HERE).with_extension("rs")).unwrap();
+    let (pages, mut sources) = (files(RUNBOOKS_DIRECTORY, "md"), files(TESTS_DIRECTORY, "rs"));
+    let parts =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TESTS_DIRECTORY).with_extension("rs")).unwrap();
     // A file that is not declared as a module is never run.
     sources.retain(|(path, _)| parts.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", ""))));
     for (path, page) in &pages {
@@ -50,7 +51,7 @@ fn every_section_has_a_test_that_runs_all_of_its_commands() {
 /// Commands must be in code blocks of a kind that the tests read.
 #[test]
 fn every_command_of_a_page_is_in_a_shell_block() {
-    for (path, page) in files(PAGES, "md") {
+    for (path, page) in files(RUNBOOKS_DIRECTORY, "md") {
         let page_name = name(&path);
         for fence in page.lines().filter(|line| line.trim_start().starts_with("```")) {
             assert!(["```sh", "```"].contains(&fence), "{page_name}: {fence}");

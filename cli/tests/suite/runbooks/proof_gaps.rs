@@ -2,14 +2,14 @@
 
 use serde_json::json;
 
-use super::runner::{Stage, errors};
+use super::runner::{RunbookRunner, errors};
 use super::single::{has_pruned, warns};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-gaps.md");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gap_holds_back_attestation_until_it_is_acknowledged_and_is_always_listed() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     let _node = stage.start_pruning().await;
     stage.must('a', "admin prune-unarchived deny").await;
     stage.must('a', "admin prune-unattested allow").await;

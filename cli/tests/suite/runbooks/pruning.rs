@@ -13,10 +13,10 @@ use proto::wire::ledger_client::LedgerClient;
 use tokio::task::JoinHandle;
 
 use super::clients::{asset, eventually, in_time, issue, key};
-use super::load::{Acknowledged, assert_outcomes_unchanged, assert_same_ledger, total_held};
-use super::pace::Pace;
-use super::roles::{FIRST, attested, key_file, prover, run_ok, wait_for_node_keys};
-use super::runner::{LEDGER, Running, Stage, errors, run};
+use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, assert_same_ledger, total_held};
+use super::pace::LoadThrottle;
+use super::roles::{INITIAL_HOSTS, attested, key_file, prover, run_ok, wait_for_node_keys};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, run};
 use super::single::warns;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
@@ -24,7 +24,7 @@ const SECTIONS: &[&str] =
     &["Set the retention period", "References", "Effects on clients", "Audits and provers", "Backups"];
 const WAITING_SECTIONS: &[&str] = &["Pruning waits for provers"];
 /// The history retention period, used instead of the runbook's 30 days.
-const KEPT: &str = "20s";
+const HISTORY_RETENTION: &str = "20s";
 /// The validity period of transactions, which is shorter than the history retention period and longer than an election.
 const VALIDITY: Duration = Duration::from_secs(15);
 
@@ -32,13 +32,13 @@ const VALIDITY: Duration = Duration::from_secs(15);
 /// and is not resubmitted.
 struct IssueLoad {
     reported: Arc<Mutex<IssueResults>>,
-    pace: Pace,
+    pace: LoadThrottle,
     task: JoinHandle<()>,
 }
 
 #[derive(Default)]
 struct IssueResults {
-    committed: Acknowledged,
+    committed: AcknowledgedOutcomes,
     unknown: usize,
 }
 
@@ -46,7 +46,7 @@ impl IssueLoad {
     fn start(client: Client) -> Self {
         let reported = Arc::<Mutex<IssueResults>>::default();
         let kept = Arc::clone(&reported);
-        let pace = Pace::default();
+        let pace = LoadThrottle::default();
         let paced = pace.clone();
         let task = tokio::spawn(async move {
             loop {
@@ -80,21 +80,21 @@ impl IssueLoad {
 }
 
 /// The first batch of a node's history.
-async fn earliest(stage: &Stage, letter: char) -> u64 {
+async fn earliest(stage: &RunbookRunner, letter: char) -> u64 {
     stage.status(letter).await["earliest_batch"].as_u64().unwrap()
 }
 
 /// The first batch that a node retains for provers.
-async fn earliest_evidence(stage: &Stage, letter: char) -> u64 {
+async fn earliest_evidence(stage: &RunbookRunner, letter: char) -> u64 {
     stage.status(letter).await["earliest_evidence_batch"].as_u64().unwrap()
 }
 
-async fn wait_until_pruned(stage: &Stage, letter: char, batch: u64) -> u64 {
+async fn wait_until_pruned(stage: &RunbookRunner, letter: char, batch: u64) -> u64 {
     eventually(|| async { Some(earliest(stage, letter).await).filter(|earliest| *earliest > batch) }).await
 }
 
 /// Asks a node for the first batch, which must be refused. Returns the earliest batch that it offers.
-async fn refusal(stage: &Stage, letter: char) -> u64 {
+async fn refusal(stage: &RunbookRunner, letter: char) -> u64 {
     let reported = match in_time(stage.client(&letter.to_string()).evidence(1)).await {
         Ok(mut evidence) => in_time(evidence.next()).await.unwrap().unwrap_err(),
         Err(problem) => problem,
@@ -105,7 +105,7 @@ async fn refusal(stage: &Stage, letter: char) -> u64 {
 }
 
 /// The decision that a node returns for a transaction that is sent again.
-async fn decision(stage: &Stage, letter: char, transaction: &SignedTransaction) -> Decision {
+async fn decision(stage: &RunbookRunner, letter: char, transaction: &SignedTransaction) -> Decision {
     let mut ledger = LedgerClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
@@ -115,9 +115,13 @@ async fn decision(stage: &Stage, letter: char, transaction: &SignedTransaction) 
 
 /// Kills and restarts each node while its history is being pruned, the leader first. The other nodes prune further
 /// while the node is down.
-async fn kill_each_during_pruning(stage: &Stage, issuing: &IssueLoad, nodes: &mut BTreeMap<char, Running>) {
-    let leader = stage.wait_for_leader(FIRST).await;
-    let others = FIRST.chars().filter(|letter| *letter != leader);
+async fn kill_each_during_pruning(
+    stage: &RunbookRunner,
+    issuing: &IssueLoad,
+    nodes: &mut BTreeMap<char, RunningProcess>,
+) {
+    let leader = stage.wait_for_leader(INITIAL_HOSTS).await;
+    let others = INITIAL_HOSTS.chars().filter(|letter| *letter != leader);
     for letter in [leader].into_iter().chain(others) {
         let before = earliest(stage, letter).await;
         let moved = wait_until_pruned(stage, letter, before).await;
@@ -127,21 +131,21 @@ async fn kill_each_during_pruning(stage: &Stage, issuing: &IssueLoad, nodes: &mu
             pruned = wait_until_pruned(stage, *other, moved).await;
         }
         issuing.wait_for_progress().await;
-        nodes.insert(letter, stage.start_first(FIRST.find(letter).unwrap() + 1).await);
+        nodes.insert(letter, stage.start_first(INITIAL_HOSTS.find(letter).unwrap() + 1).await);
         wait_until_pruned(stage, letter, pruned).await;
     }
 }
 
 /// Every node refuses readers of the first batch, and names the earliest one that is available.
-async fn check_pruned_reads_are_refused(stage: &mut Stage) {
-    for letter in FIRST.chars() {
+async fn check_pruned_reads_are_refused(stage: &mut RunbookRunner) {
+    for letter in INITIAL_HOSTS.chars() {
         eventually(|| async { (earliest_evidence(stage, letter).await > 1).then_some(()) }).await;
     }
     let refused = stage.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
     assert_eq!(refused.status.code(), Some(1));
     let why = errors(&refused);
     assert!(why.contains("308 PositionUnavailable: the earliest retained batch is "), "{why}");
-    for letter in FIRST.chars() {
+    for letter in INITIAL_HOSTS.chars() {
         let before = earliest_evidence(stage, letter).await;
         let reported = refusal(stage, letter).await;
         let after = earliest(stage, letter).await;
@@ -152,7 +156,7 @@ async fn check_pruned_reads_are_refused(stage: &mut Stage) {
 }
 
 /// Verifies the ledger from a prover checkpoint, which is required because the first batches are pruned.
-async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key: &str) {
+async fn verify_from_replay_copy(stage: &mut RunbookRunner, node_keys: &str, prover_key: &str) {
     let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", stage.grpc('a'), "--node-key", node_keys];
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
     let why = errors(&refused);
@@ -180,27 +184,33 @@ async fn verify_from_replay_copy(stage: &mut Stage, node_keys: &str, prover_key:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_pruned_under_load_while_nodes_are_killed() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     fs::create_dir(stage.path("keys")).unwrap();
-    let mut nodes: BTreeMap<char, Running> = FIRST.chars().zip(stage.start_cluster(&[]).await).collect();
+    let mut nodes: BTreeMap<char, RunningProcess> = INITIAL_HOSTS.chars().zip(stage.start_cluster(&[]).await).collect();
     let node_keys = wait_for_node_keys(&stage).await.join(",");
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
     let proving_at = stage.hosts[&'f'].http.clone();
-    stage.replacements.extend([("30days", KEPT.to_owned()), ("prover:7680", proving_at.clone())]);
+    stage.replacements.extend([("30days", HISTORY_RETENTION.to_owned()), ("prover:7680", proving_at.clone())]);
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
     let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at).await;
-    let issuing = IssueLoad::start(stage.client_of(FIRST, VALIDITY));
+    let issuing = IssueLoad::start(stage.client_of(INITIAL_HOSTS, VALIDITY));
     issuing.wait_for_progress().await;
 
     let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
     assert!(shown.contains("history: from batch 1, kept for ever"), "{shown}");
     let printed = stage.run_ok("seriatim admin keep-history 30days --endpoint a:7400,b:7400,c:7400").await;
-    assert_eq!(printed, format!("history is kept for {KEPT}; transactions may be valid for {KEPT}\n"));
+    assert_eq!(
+        printed,
+        format!("history is kept for {HISTORY_RETENTION}; transactions may be valid for {HISTORY_RETENTION}\n")
+    );
     kill_each_during_pruning(&stage, &issuing, &mut nodes).await;
     let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
-    assert!(shown.contains(&format!(", kept for {KEPT}")) && !shown.contains("from batch 1,"), "{shown}");
+    assert!(
+        shown.contains(&format!(", kept for {HISTORY_RETENTION}")) && !shown.contains("from batch 1,"),
+        "{shown}"
+    );
     issuing.wait_for_progress().await;
-    assert_same_ledger(&stage, FIRST).await;
+    assert_same_ledger(&stage, INITIAL_HOSTS).await;
 
     check_pruned_reads_are_refused(&mut stage).await;
     let passed = refusal(&stage, 'a').await;
@@ -224,7 +234,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     // keeping everything stops the pruning, but does not restore what was pruned
     let printed = stage.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "history is kept for ever; transactions may be valid for 1day\n");
-    let client = stage.client(FIRST);
+    let client = stage.client(INITIAL_HOSTS);
     let begins = async || {
         let head = in_time(client.head(Consistency::Linearizable)).await.unwrap().head;
         (earliest(&stage, 'a').await, head.log_time)
@@ -234,8 +244,8 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     // waits for longer, in log time, than pruning takes for a step
     eventually(|| async { (begins().await.1 > time.plus_millis(2_000)).then_some(()) }).await;
     let reported = issuing.stop().await;
-    assert_same_ledger(&stage, FIRST).await;
-    for letter in FIRST.chars() {
+    assert_same_ledger(&stage, INITIAL_HOSTS).await;
+    for letter in INITIAL_HOSTS.chars() {
         eventually(|| async { (earliest_evidence(&stage, letter).await == first).then_some(()) }).await;
         assert_eq!((refusal(&stage, letter).await, earliest(&stage, letter).await), (first, first), "{letter}");
     }
@@ -246,7 +256,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     assert!((committed..=committed + reported.unknown).contains(&balance.1), "{balance:?} of {committed}");
     assert_eq!(balance.0, i128::try_from(balance.1).unwrap());
     // a pruned transaction is never committed again, whichever node receives it
-    for letter in FIRST.chars() {
+    for letter in INITIAL_HOSTS.chars() {
         let again = decision(&stage, letter, &reported.committed[0].0).await;
         assert!(matches!(again, Decision::Unknown(_)), "{letter}: {again:?}");
     }
@@ -259,7 +269,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     fs::create_dir(stage.path("keys")).unwrap();
     let _nodes = stage.start_cluster(&[]).await;
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
@@ -270,7 +280,7 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     let held_back =
         || eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "pruning_held_back")) });
     let running = start_prover().await;
-    let issuing = IssueLoad::start(stage.client_of(FIRST, Duration::from_secs(6)));
+    let issuing = IssueLoad::start(stage.client_of(INITIAL_HOSTS, Duration::from_secs(6)));
     eventually(|| async { (earliest_evidence(&stage, 'a').await > 1).then_some(()) }).await;
 
     // dropping a process sends SIGKILL, so the prover writes no final checkpoint
@@ -300,14 +310,14 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
 /// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_writes_a_checkpoint_as_soon_as_a_shorter_period_endangers_its_last_one() {
-    let stage = Stage::new(PAGE);
+    let stage = RunbookRunner::new(PAGE);
     fs::create_dir(stage.path("keys")).unwrap();
     let _nodes = stage.start_cluster(&[]).await;
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
     let directory = stage.path("proving");
     let _prover = prover(&stage, "prover", &prover_file, directory.to_str().unwrap(), &stage.hosts[&'f'].http).await;
-    let client = stage.client(FIRST);
+    let client = stage.client(INITIAL_HOSTS);
     let attest_all = async || {
         let newest = in_time(client.position(Consistency::Linearizable)).await.unwrap().batch;
         eventually(|| async { attested(&stage.status('a').await, &prover_key).filter(|batch| *batch >= newest) }).await

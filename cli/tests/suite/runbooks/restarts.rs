@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::clients::{commit_something, eventually};
-use super::rolling::Rolling;
-use super::runner::{Running, Stage, errors, run, seriatim};
-use super::settling::{Settling, TimedSettlement, assert_settled_once, longest_gap};
+use super::rolling::RollingCluster;
+use super::runner::{RunbookRunner, RunningProcess, errors, run, seriatim};
+use super::settling::{SettlementLoad, TimedSettlement, assert_settled_once, longest_gap};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
 const SECTIONS: &[&str] = &["Rolling restart", "Transfer leadership"];
 /// The maximum number of elections allowed after one crash. Votes can split, but rarely this often in a row.
 const ELECTIONS_AFTER_CRASH_MAX: u64 = 5;
 
-async fn highest_term(stage: &Stage) -> u64 {
+async fn highest_term(stage: &RunbookRunner) -> u64 {
     let mut highest = 0;
     for letter in "abc".chars() {
         highest = highest.max(stage.status(letter).await["term"].as_u64().unwrap());
@@ -28,10 +28,10 @@ fn print_gap(settled: &[TimedSettlement], what: &str) {
 }
 
 /// Stops a node gracefully and starts it again. Settlements must continue while it is down, and afterwards.
-async fn restart(nodes: &mut Rolling, stage: &mut Stage, letter: char, settling: &Settling) {
+async fn restart(nodes: &mut RollingCluster, stage: &mut RunbookRunner, letter: char, settling: &SettlementLoad) {
     nodes.stop(stage, letter).await;
     // A leader that stops transfers leadership, so no client waits for an election timeout.
-    assert!(!Rolling::stopped_as_leader(stage, letter), "{letter} stopped without handing over");
+    assert!(!RollingCluster::stopped_as_leader(stage, letter), "{letter} stopped without handing over");
     settling.wait_for_progress().await;
     nodes.start(stage, letter).await;
     settling.wait_for_progress().await;
@@ -39,10 +39,10 @@ async fn restart(nodes: &mut Rolling, stage: &mut Stage, letter: char, settling:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_restart_one_after_another_fail_no_settlement() {
-    let mut stage = Stage::new(PAGE);
-    let mut nodes = Rolling::start_all(&mut stage).await;
+    let mut stage = RunbookRunner::new(PAGE);
+    let mut nodes = RollingCluster::start_all(&mut stage).await;
     let client = stage.client("abc");
-    let settling = Settling::start(&client).await;
+    let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
 
     let printed = stage.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
@@ -71,10 +71,10 @@ async fn nodes_that_restart_one_after_another_fail_no_settlement() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() {
-    let mut stage = Stage::new(PAGE);
-    let mut nodes = Rolling::start_all(&mut stage).await;
+    let mut stage = RunbookRunner::new(PAGE);
+    let mut nodes = RollingCluster::start_all(&mut stage).await;
     let client = stage.client("abc");
-    let settling = Settling::start(&client).await;
+    let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
     restart(&mut nodes, &mut stage, 'a', &settling).await;
     stage.retry("seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400").await;
@@ -98,9 +98,9 @@ async fn a_leader_that_is_killed_during_a_rolling_restart_fails_no_settlement() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
-    const LINE: &str = "seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400";
-    let mut stage = Stage::new(PAGE);
-    let mut nodes = Rolling::start_all(&mut stage).await;
+    const TRANSFER_COMMAND: &str = "seriatim admin transfer-leader 2 --endpoint a:7400,b:7400,c:7400";
+    let mut stage = RunbookRunner::new(PAGE);
+    let mut nodes = RollingCluster::start_all(&mut stage).await;
     if stage.wait_for_leader("abc").await == 'b' {
         eventually(|| async {
             let away = ["admin", "transfer-leader", "1", "--endpoint", stage.grpc('a')];
@@ -111,13 +111,13 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     let leader = stage.wait_for_leader("abc").await;
     assert_ne!(leader, 'b');
     let client = stage.client("abc");
-    let settling = Settling::start(&client).await;
+    let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
 
     // The successor is paused, so the command cannot finish. A leader that is transferring leadership sequences no more
     // transactions.
     nodes.pause('b');
-    let arguments = stage.arguments('d', LINE);
+    let arguments = stage.arguments('d', TRANSFER_COMMAND);
     let transfer_task = tokio::spawn(seriatim(arguments));
     settling.wait_for_stall().await;
     assert!(!transfer_task.is_finished(), "the leader is killed in the middle");
@@ -127,7 +127,7 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     println!("killed in the middle of handing over: {} {}", ended.status, errors(&ended));
     settling.wait_for_progress().await;
     nodes.start(&mut stage, leader).await;
-    assert_eq!(stage.retry(LINE).await, "leadership was transferred to node 2\n");
+    assert_eq!(stage.retry(TRANSFER_COMMAND).await, "leadership was transferred to node 2\n");
     eventually(|| async { (stage.status('b').await["role"] == "leader").then_some(()) }).await;
     settling.wait_for_progress().await;
 
@@ -138,8 +138,8 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
-    let stage = Stage::new(PAGE);
-    let mut nodes: BTreeMap<char, (u64, Running)> = "abc"
+    let stage = RunbookRunner::new(PAGE);
+    let mut nodes: BTreeMap<char, (u64, RunningProcess)> = "abc"
         .chars()
         .zip([1, 2, 3])
         .map(|(letter, number)| (letter, (u64::try_from(number).unwrap(), stage.spawn_first(number, &[]))))

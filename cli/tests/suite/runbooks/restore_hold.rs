@@ -7,26 +7,26 @@ use client::Key;
 use serde_json::Value;
 
 use super::clients::{in_time, issue};
-use super::runner::{Running, Stage, errors};
+use super::runner::{RunbookRunner, RunningProcess, errors};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore hold"];
-const BACK_UP: &str = "backups run backups/venue --once --key-file backup.key";
+const BACKUP_COMMAND: &str = "backups run backups/venue --once --key-file backup.key";
 
 /// Runs a command in the runner's directory, against the node on this host.
-pub(super) async fn attempt(stage: &Stage, host: char, line: &str) -> Output {
+pub(super) async fn attempt(stage: &RunbookRunner, host: char, line: &str) -> Output {
     let mut command = tokio::process::Command::from(stage.command(line.split(' ').map(str::to_owned).collect()));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc(host)).kill_on_drop(true);
     in_time(command.output()).await.unwrap()
 }
 
-pub(super) async fn json(stage: &Stage, host: char, line: &str) -> Value {
+pub(super) async fn json(stage: &RunbookRunner, host: char, line: &str) -> Value {
     let output = attempt(stage, host, &format!("{line} --json")).await;
     assert!(output.status.success(), "{line}: {}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-pub(super) fn spawn(stage: &Stage, host: char, options: &str) -> Running {
+pub(super) fn spawn(stage: &RunbookRunner, host: char, options: &str) -> RunningProcess {
     let at = &stage.hosts[&host];
     let line = format!(
         "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",
@@ -37,13 +37,13 @@ pub(super) fn spawn(stage: &Stage, host: char, options: &str) -> Running {
     stage.spawn(&host.to_string(), line.split(' ').map(str::to_owned).collect())
 }
 
-async fn restore(stage: &Stage, source: &str, data_dir: &str) -> Value {
+async fn restore(stage: &RunbookRunner, source: &str, data_dir: &str) -> Value {
     let line = format!("restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}", stage.grpc('d'));
     json(stage, 'd', &line).await
 }
 
 /// Submits a transaction under a founding key once, and checks the node's response.
-async fn assert_response(stage: &Stage, host: char, name: &str, expected: &str) {
+async fn assert_response(stage: &RunbookRunner, host: char, name: &str, expected: &str) {
     let (client, key) = (stage.client(&host.to_string()), Key::load(&stage.path(name)).unwrap());
     let transactions = vec![issue(&client, &key, key.party(), 1).await.bytes().clone()];
     let request = proto::wire::SubmitRequest {
@@ -58,27 +58,30 @@ async fn assert_response(stage: &Stage, host: char, name: &str, expected: &str) 
 }
 
 /// Backs up a ledger that has no policies yet, into a directory and a repository. Returns the batch of both.
-async fn back_up(stage: &Stage) -> Value {
+async fn back_up(stage: &RunbookRunner) -> Value {
     for name in ["alice", "bob", "carol", "backup"] {
         assert!(attempt(stage, 'a', &format!("key {name}.key")).await.status.success());
     }
     assert_response(stage, 'a', "alice.key", "Committed").await;
     json(stage, 'a', "admin backup plain").await;
-    json(stage, 'a', BACK_UP).await["batch"].clone()
+    json(stage, 'a', BACKUP_COMMAND).await["batch"].clone()
 }
 
 /// Alice's rotation is recorded in the repository, Bob's only in his party file, and Carol has to rotate again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     for file in ["backup.key", "bob.party", "carol.key", "carol.request"] {
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }
     let old = spawn(&stage, 'a', "--id 1 --initialize").ready().await;
     let batch = back_up(&stage).await;
-    for line in
-        ["wallet --key alice.key rotate", "wallet --key alice.key rotate", BACK_UP, "wallet --key bob.key rotate"]
-    {
+    for line in [
+        "wallet --key alice.key rotate",
+        "wallet --key alice.key rotate",
+        BACKUP_COMMAND,
+        "wallet --key bob.key rotate",
+    ] {
         json(&stage, 'a', line).await;
     }
     drop(old);
@@ -122,14 +125,14 @@ async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_rotation() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     stage.limit_protocol(Some("10"));
     let old = spawn(&stage, 'a', "--id 1 --initialize").ready().await;
     stage.limit_protocol(None);
     let batch = back_up(&stage).await;
     old.stop().await;
     let old = spawn(&stage, 'a', "--id 1").ready().await;
-    for line in ["admin raise-protocol", "wallet --key alice.key rotate", BACK_UP] {
+    for line in ["admin raise-protocol", "wallet --key alice.key rotate", BACKUP_COMMAND] {
         json(&stage, 'a', line).await;
     }
     drop(old);

@@ -3,13 +3,13 @@
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::runner::{LEDGER, Running, Stage, errors, run};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, run};
 
 /// The machines of the first three nodes.
-pub(crate) const FIRST: &str = "abc";
+pub(crate) const INITIAL_HOSTS: &str = "abc";
 
 /// Creates a key file if it does not exist. Returns its path and the public key.
-pub(crate) async fn key_file(stage: &Stage, name: &str) -> (String, String) {
+pub(crate) async fn key_file(stage: &RunbookRunner, name: &str) -> (String, String) {
     let path = stage.path("keys").join(name).display().to_string();
     let output = run(&["key", &path]).await;
     assert!(output.status.success(), "{}", errors(&output));
@@ -27,16 +27,16 @@ pub(crate) fn owned(arguments: &[&str]) -> Vec<String> {
 }
 
 /// The addresses of the first three nodes.
-pub(crate) fn nodes(stage: &Stage) -> String {
-    FIRST.chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
+pub(crate) fn nodes(stage: &RunbookRunner) -> String {
+    INITIAL_HOSTS.chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
 }
 
 /// Starts a validator on machine v, and waits until it is ready.
-pub(crate) async fn validator(stage: &Stage, key_file: &str) -> Running {
+pub(crate) async fn validator(stage: &RunbookRunner, key_file: &str) -> RunningProcess {
     spawn_validator(stage, key_file).ready().await
 }
 
-pub(crate) fn spawn_validator(stage: &Stage, key_file: &str) -> Running {
+pub(crate) fn spawn_validator(stage: &RunbookRunner, key_file: &str) -> RunningProcess {
     let (place, nodes) = (&stage.hosts[&'v'], nodes(stage));
     let arguments =
         ["validator", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--listen", &place.grpc];
@@ -44,11 +44,23 @@ pub(crate) fn spawn_validator(stage: &Stage, key_file: &str) -> Running {
 }
 
 /// Starts a prover that follows the first three nodes, and waits until it is ready.
-pub(crate) async fn prover(stage: &Stage, name: &str, key_file: &str, data_dir: &str, http: &str) -> Running {
+pub(crate) async fn prover(
+    stage: &RunbookRunner,
+    name: &str,
+    key_file: &str,
+    data_dir: &str,
+    http: &str,
+) -> RunningProcess {
     spawn_prover(stage, name, key_file, data_dir, http).ready().await
 }
 
-pub(crate) fn spawn_prover(stage: &Stage, name: &str, key_file: &str, data_dir: &str, http: &str) -> Running {
+pub(crate) fn spawn_prover(
+    stage: &RunbookRunner,
+    name: &str,
+    key_file: &str,
+    data_dir: &str,
+    http: &str,
+) -> RunningProcess {
     let nodes = nodes(stage);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--data-dir", data_dir];
     stage.spawn(name, owned(&[&arguments[..], &["--http-listen", http]].concat()))
@@ -68,8 +80,8 @@ pub(crate) fn attested(status: &Value, prover: &str) -> Option<u64> {
 }
 
 /// Waits until the first three nodes run and their keys are registered. Returns the keys.
-pub(crate) async fn wait_for_node_keys(stage: &Stage) -> Vec<String> {
-    stage.wait_for_leader(FIRST).await;
+pub(crate) async fn wait_for_node_keys(stage: &RunbookRunner) -> Vec<String> {
+    stage.wait_for_leader(INITIAL_HOSTS).await;
     let endpoint = stage.grpc('a').to_owned();
     eventually(|| async {
         let shown = run(&["admin", "members", "--json", "--endpoint", &endpoint]).await;
@@ -82,7 +94,7 @@ pub(crate) async fn wait_for_node_keys(stage: &Stage) -> Vec<String> {
 }
 
 /// Removes the nodes' own keys from the validators, so that a missing validator is noticed. Returns the nodes' keys.
-pub(crate) async fn require_validator(stage: &Stage, validator: &str) -> Vec<String> {
+pub(crate) async fn require_validator(stage: &RunbookRunner, validator: &str) -> Vec<String> {
     let keys = wait_for_node_keys(stage).await;
     let endpoint = stage.grpc('a').to_owned();
     run_ok(&["admin", "add-validator", validator, "--endpoint", &endpoint]).await;

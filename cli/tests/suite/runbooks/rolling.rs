@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::runner::{Running, Stage};
+use super::runner::{RunbookRunner, RunningProcess};
 
 /// The command that starts node 1. The other nodes' commands differ only in node ids, addresses and directories.
-const START_A: &str = "seriatim node --initialize --cluster venue --id 1 --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
+const START_NODE_A_COMMAND: &str = "seriatim node --initialize --cluster venue --id 1 --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
                     /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480";
-const STATUS: &str = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
+const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400,b:7400,c:7400";
 
 /// The running nodes, by machine.
-pub(crate) struct Rolling(BTreeMap<char, Running>);
+pub(crate) struct RollingCluster(BTreeMap<char, RunningProcess>);
 
-impl Rolling {
+impl RollingCluster {
     /// Starts all three nodes, and waits for a leader.
-    pub(crate) async fn start_all(stage: &mut Stage) -> Self {
+    pub(crate) async fn start_all(stage: &mut RunbookRunner) -> Self {
         let mut rolling = Self(BTreeMap::new());
         for letter in "abc".chars() {
             rolling.run(stage, letter);
@@ -24,21 +24,26 @@ impl Rolling {
         rolling
     }
 
-    fn run(&mut self, stage: &mut Stage, letter: char) {
-        let started =
-            if letter == 'a' { stage.spawn_line('a', START_A) } else { stage.spawn_first(number_of(letter), &[]) };
+    fn run(&mut self, stage: &mut RunbookRunner, letter: char) {
+        let started = if letter == 'a' {
+            stage.spawn_line('a', START_NODE_A_COMMAND)
+        } else {
+            stage.spawn_first(number_of(letter), &[])
+        };
         self.0.insert(letter, started);
     }
 
     /// Waits until all nodes are ready, as the runbook requires, then stops one node gracefully.
-    pub(crate) async fn stop(&mut self, stage: &mut Stage, letter: char) {
-        stage.retry_until(STATUS, |shown| shown.lines().filter(|line| line.contains("ready")).count() == 3).await;
+    pub(crate) async fn stop(&mut self, stage: &mut RunbookRunner, letter: char) {
+        stage
+            .retry_until(STATUS_COMMAND, |shown| shown.lines().filter(|line| line.contains("ready")).count() == 3)
+            .await;
         self.0.remove(&letter).unwrap().stop().await;
     }
 
     /// Whether a node's log names that node as the most recent leader. After a graceful stop, this means that the node
     /// did not transfer leadership.
-    pub(crate) fn stopped_as_leader(stage: &Stage, letter: char) -> bool {
+    pub(crate) fn stopped_as_leader(stage: &RunbookRunner, letter: char) -> bool {
         let name = if letter == 'a' { "a.log".to_owned() } else { format!("node-{}.log", number_of(letter)) };
         let log = fs::read_to_string(stage.path(&name)).unwrap();
         let last = log.lines().rfind(|line| line.contains(" at ") && line.contains(" is the leader")).unwrap();
@@ -60,7 +65,7 @@ impl Rolling {
     }
 
     /// Starts a node again, and waits until it is ready.
-    pub(crate) async fn start(&mut self, stage: &mut Stage, letter: char) {
+    pub(crate) async fn start(&mut self, stage: &mut RunbookRunner, letter: char) {
         self.run(stage, letter);
         let printed = stage.run_ok_on(letter, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
         assert_eq!(printed, "ready\n");

@@ -13,31 +13,31 @@ use serde_json::Value;
 use tokio::task::JoinHandle;
 
 use super::clients::{asset, eventually, in_time, issue, key};
-use super::load::{Acknowledged, assert_outcomes_unchanged, total_held};
-use super::pace::Pace;
+use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, total_held};
+use super::pace::LoadThrottle;
 use super::roles::{
-    FIRST, attested, key_file, owned, prover, require_validator, run_ok, spawn_prover, spawn_validator, validator,
-    validator_state,
+    INITIAL_HOSTS, attested, key_file, owned, prover, require_validator, run_ok, spawn_prover, spawn_validator,
+    validator, validator_state,
 };
-use super::runner::{LEDGER, Running, Stage, errors, http_get};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, http_get};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
 /// The hosts of the runbook's second validator and of its prover.
-const SECOND: char = 'e';
-const PROVER: char = 'f';
+const SECOND_VALIDATOR_HOST: char = 'e';
+const PROVER_HOST: char = 'f';
 
 /// Clients of all nodes that submit one transaction after another. They record every outcome and send nothing again.
-struct Submitting {
-    outcomes: Arc<Mutex<Acknowledged>>,
+struct SubmissionLoad {
+    outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
     stopping: Arc<AtomicBool>,
-    pace: Pace,
+    pace: LoadThrottle,
     task: Vec<JoinHandle<()>>,
 }
 
-impl Submitting {
-    fn start(stage: &Stage) -> Self {
-        let (outcomes, stopping) = (Arc::<Mutex<Acknowledged>>::default(), Arc::<AtomicBool>::default());
-        let pace = Pace::default();
+impl SubmissionLoad {
+    fn start(stage: &RunbookRunner) -> Self {
+        let (outcomes, stopping) = (Arc::<Mutex<AcknowledgedOutcomes>>::default(), Arc::<AtomicBool>::default());
+        let pace = LoadThrottle::default();
         let submit = |client: Client| {
             let pace = pace.clone();
             let (outcomes, stopping) = (Arc::clone(&outcomes), Arc::clone(&stopping));
@@ -50,7 +50,7 @@ impl Submitting {
                 }
             }
         };
-        let task = (0..3).map(|_| tokio::spawn(submit(stage.client(FIRST)))).collect();
+        let task = (0..3).map(|_| tokio::spawn(submit(stage.client(INITIAL_HOSTS)))).collect();
         Self { outcomes, stopping, pace, task }
     }
 
@@ -62,20 +62,20 @@ impl Submitting {
 
     /// Stops the load and waits for all outstanding responses. Returns the committed transactions and the other
     /// outcomes.
-    async fn stop(self) -> (Acknowledged, Vec<Outcome>) {
+    async fn stop(self) -> (AcknowledgedOutcomes, Vec<Outcome>) {
         self.stopping.store(true, Ordering::SeqCst);
         for client in self.task {
             in_time(client).await.unwrap();
         }
         let outcomes = std::mem::take(&mut *self.outcomes.lock().unwrap());
-        let (committed, failed): (Acknowledged, Acknowledged) =
+        let (committed, failed): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
             outcomes.into_iter().partition(|(_, outcome): &(SignedTransaction, Outcome)| outcome.is_committed());
         (committed, failed.into_iter().map(|(_, outcome)| outcome).collect())
     }
 }
 
 /// Submits a transaction to one node, which must have it certified.
-async fn submit_at(stage: &Stage, letter: char) {
+async fn submit_at(stage: &RunbookRunner, letter: char) {
     let client = stage.client(&letter.to_string());
     let transaction = issue(&client, &key(1), key(3).party(), 1).await;
     let outcome = in_time(client.submit(&transaction)).await;
@@ -96,7 +96,12 @@ fn metric(http: &str, name: &str) -> Option<f64> {
 
 /// Rotates the validator's key by replacing its process. While both keys are valid, a node is restarted and the old validator
 /// killed.
-async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: Running, node: Running) -> [Running; 2] {
+async fn rotate_validator_key(
+    stage: &mut RunbookRunner,
+    submitting: &SubmissionLoad,
+    old: RunningProcess,
+    node: RunningProcess,
+) -> [RunningProcess; 2] {
     let (_, old_key) = key_file(stage, "validator-1.key").await;
     let printed = stage.run_ok("seriatim key /etc/seriatim/validator-2.key").await;
     let new_key = printed.trim().to_owned();
@@ -109,9 +114,9 @@ async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: R
     submitting.wait_for_progress().await;
     let line = "seriatim validator --cluster venue --key-file /etc/seriatim/validator-2.key --nodes \
                 a:7400,b:7400,c:7400 --listen 0.0.0.0:7501 --http-listen 0.0.0.0:7581 --advertise v:7501";
-    let new = stage.start(SECOND, line).await;
+    let new = stage.start(SECOND_VALIDATOR_HOST, line).await;
     let node = stage.start_first(3).await;
-    for letter in FIRST.chars() {
+    for letter in INITIAL_HOSTS.chars() {
         let used = || async {
             submit_at(stage, letter).await;
             let (state, bundles) = validator_state(&stage.status(letter).await, &new_key)?;
@@ -119,7 +124,7 @@ async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: R
         };
         eventually(used).await;
     }
-    for letter in FIRST.chars() {
+    for letter in INITIAL_HOSTS.chars() {
         let is_healthy = |shown: &str| shown.lines().any(|row| row.contains(&new_key) && row.contains("healthy"));
         stage.retry_until(&format!("seriatim admin status --endpoint {letter}:7400"), is_healthy).await;
     }
@@ -136,11 +141,11 @@ async fn rotate_validator_key(stage: &mut Stage, submitting: &Submitting, old: R
 }
 
 /// A validator with the retired key returns, and must get no bundles.
-async fn check_old_validator_gets_no_bundles(stage: &Stage, submitting: &Submitting) -> Running {
+async fn check_old_validator_gets_no_bundles(stage: &RunbookRunner, submitting: &SubmissionLoad) -> RunningProcess {
     let (file, old_key) = key_file(stage, "validator-1.key").await;
     let returned = spawn_validator(stage, &file);
     let place = stage.hosts[&'v'].clone();
-    for letter in FIRST.chars() {
+    for letter in INITIAL_HOSTS.chars() {
         let is_unknown = || async {
             let (state, _) = validator_state(&stage.status(letter).await, &old_key)?;
             (state == "unknown key").then_some(())
@@ -155,7 +160,11 @@ async fn check_old_validator_gets_no_bundles(stage: &Stage, submitting: &Submitt
 }
 
 /// Rotates the prover's key. The old process is killed before the new one continues.
-async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Running) -> Running {
+async fn rotate_prover_key(
+    stage: &mut RunbookRunner,
+    submitting: &SubmissionLoad,
+    old: RunningProcess,
+) -> RunningProcess {
     let (_, old_key) = key_file(stage, "prover-1.key").await;
     let new_key = stage.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
     assert_eq!(stage.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
@@ -170,7 +179,7 @@ async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Runn
     submitting.wait_for_progress().await;
     let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
                 --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
-    let new = stage.start(PROVER, line).await;
+    let new = stage.start(PROVER_HOST, line).await;
     let caught_up = || async {
         let status = stage.status('a').await;
         let (old, new) = (attested(&status, &old_key)?, attested(&status, &new_key)?);
@@ -187,7 +196,7 @@ async fn rotate_prover_key(stage: &mut Stage, submitting: &Submitting, old: Runn
 
 /// The attestations of both keys form one chain, each key counts for its own part, and new attestations of the old key are
 /// refused.
-async fn check_old_attestations(stage: &mut Stage, client: &Client, node_keys: &[String]) {
+async fn check_old_attestations(stage: &mut RunbookRunner, client: &Client, node_keys: &[String]) {
     let (file, old_key) = key_file(stage, "prover-1.key").await;
     let old: Party = old_key.parse().unwrap();
     let printed = client.attestations(1).await.unwrap();
@@ -234,9 +243,9 @@ async fn check_old_attestations(stage: &mut Stage, client: &Client, node_keys: &
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_page_exchange_keys_under_load() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     let keys = stage.path("keys").display().to_string();
-    let (second, place) = (stage.hosts[&SECOND].clone(), stage.hosts[&PROVER].clone());
+    let (second, place) = (stage.hosts[&SECOND_VALIDATOR_HOST].clone(), stage.hosts[&PROVER_HOST].clone());
     stage.replacements.extend([
         ("/etc/seriatim", keys),
         ("0.0.0.0:7501", second.grpc.clone()),
@@ -247,7 +256,7 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     fs::create_dir(stage.path("keys")).unwrap();
     let (validator_file, validator_key) = key_file(&stage, "validator-1.key").await;
     let (prover_file, prover_key) = key_file(&stage, "prover-1.key").await;
-    let mut first: Vec<Running> = stage.start_cluster(&[]).await.into();
+    let mut first: Vec<RunningProcess> = stage.start_cluster(&[]).await.into();
     let node_keys = require_validator(&stage, &validator_key).await;
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
     let validating = validator(&stage, &validator_file).await;
@@ -255,14 +264,14 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &place.http).await;
 
     // Transactions get no response until a validator is available.
-    let client = stage.client(FIRST);
+    let client = stage.client(INITIAL_HOSTS);
     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
     let first_outcome = eventually(|| async {
         let outcome = client.submit(&transaction).await;
         outcome.is_committed().then_some(outcome)
     })
     .await;
-    let submitting = Submitting::start(&stage);
+    let submitting = SubmissionLoad::start(&stage);
     submitting.wait_for_progress().await;
     let node = first.pop().unwrap();
     let _validators = rotate_validator_key(&mut stage, &submitting, validating, node).await;

@@ -23,9 +23,9 @@ pub(crate) use crate::probes::http_get;
 use crate::probes::wait_until_ready;
 
 pub(crate) const LEDGER: &str = "venue";
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_seriatim");
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_seriatim");
 /// The letters that name the hosts: `a` to `f` for nodes, and `v` for a validator.
-const LETTERS: &str = "abcdefv";
+const HOST_LETTERS: &str = "abcdefv";
 
 /// The local addresses and data directory that stand in for one of a runbook's hosts.
 #[derive(Debug, Clone)]
@@ -35,7 +35,7 @@ pub(crate) struct Host {
     pub(crate) data: PathBuf,
 }
 
-impl Drop for Stage {
+impl Drop for RunbookRunner {
     /// Shows the end of every process's log if the test has failed.
     fn drop(&mut self) {
         let logs = fs::read_dir(self.directory.path()).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -46,13 +46,13 @@ impl Drop for Stage {
 }
 
 /// A process that is killed when dropped.
-pub(crate) struct Running {
+pub(crate) struct RunningProcess {
     child: ChildProcess,
     /// The HTTP address of the process's health probes, if it serves any.
     http: Option<String>,
 }
 
-impl Running {
+impl RunningProcess {
     /// Waits until the process is ready. Fails if it exits first.
     pub(crate) async fn ready(mut self) -> Self {
         let waiting = tokio::task::spawn_blocking(move || {
@@ -85,7 +85,7 @@ impl Running {
 }
 
 /// Runs a runbook's commands on local stand-ins for its hosts, and records which commands ran.
-pub(crate) struct Stage {
+pub(crate) struct RunbookRunner {
     page: &'static str,
     directory: TempDir,
     pub(crate) hosts: BTreeMap<char, Host>,
@@ -96,7 +96,7 @@ pub(crate) struct Stage {
     pub(crate) ran: BTreeSet<String>,
 }
 
-impl Stage {
+impl RunbookRunner {
     /// Creates a runner with long election timeouts, so that a busy machine does not cause elections.
     pub(crate) fn new(page: &'static str) -> Self {
         let (name, value) = LONG_ELECTION_TIMEOUT;
@@ -108,12 +108,12 @@ impl Stage {
     /// Creates a runner with the default election timeout. The test must not assume that the leader stays the same.
     pub(crate) fn with_quick_elections(page: &'static str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let addresses: Vec<_> = free_addresses(2 * LETTERS.len()).iter().map(ToString::to_string).collect();
+        let addresses: Vec<_> = free_addresses(2 * HOST_LETTERS.len()).iter().map(ToString::to_string).collect();
         let host = |(letter, pair): (char, &[String])| {
             let data = directory.path().join(letter.to_string());
             (letter, Host { grpc: pair[0].clone(), http: pair[1].clone(), data })
         };
-        let hosts = LETTERS.chars().zip(addresses.chunks(2)).map(host).collect();
+        let hosts = HOST_LETTERS.chars().zip(addresses.chunks(2)).map(host).collect();
         Self { page, directory, hosts, environment: Vec::new(), replacements: Vec::new(), ran: BTreeSet::new() }
     }
 
@@ -236,53 +236,53 @@ impl Stage {
     }
 
     /// Starts a runbook command that runs until it is stopped.
-    pub(crate) async fn start(&mut self, host: char, line: &str) -> Running {
+    pub(crate) async fn start(&mut self, host: char, line: &str) -> RunningProcess {
         self.spawn_line(host, line).ready().await
     }
 
-    pub(crate) fn spawn_line(&mut self, host: char, line: &str) -> Running {
+    pub(crate) fn spawn_line(&mut self, host: char, line: &str) -> RunningProcess {
         let arguments = self.arguments(host, line);
         self.spawn(&host.to_string(), arguments)
     }
 
     /// Starts a process that is not in the runbook. `name` is the name of its log file.
-    pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> Running {
+    pub(crate) async fn start_process(&self, name: &str, arguments: Vec<String>) -> RunningProcess {
         self.spawn(name, arguments).ready().await
     }
 
-    pub(crate) fn spawn(&self, name: &str, arguments: Vec<String>) -> Running {
+    pub(crate) fn spawn(&self, name: &str, arguments: Vec<String>) -> RunningProcess {
         let flag = arguments.iter().skip_while(|argument| *argument != "--http-listen").nth(1);
         let variable = self.environment.iter().find(|(name, _)| *name == "SERIATIM_HTTP_LISTEN");
         let http = flag.or(variable.map(|(_, value)| value)).cloned();
         let child = ChildProcess::logged(&mut self.command(arguments), &self.path(&format!("{name}.log"))).unwrap();
-        Running { child, http }
+        RunningProcess { child, http }
     }
 
     pub(crate) fn command(&self, arguments: Vec<String>) -> Command {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(BINARY);
         command.args(arguments).envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
     }
 
     /// Starts the first three nodes, on the machines a, b and c.
-    pub(crate) async fn start_cluster(&self, more: &[&str]) -> [Running; 3] {
+    pub(crate) async fn start_cluster(&self, more: &[&str]) -> [RunningProcess; 3] {
         let [a, b, c] = [1, 2, 3].map(|number| self.spawn_first(number, more));
         [a.ready().await, b.ready().await, c.ready().await]
     }
 
     /// Starts one of the first three nodes again.
-    pub(crate) async fn start_first(&self, number: usize) -> Running {
+    pub(crate) async fn start_first(&self, number: usize) -> RunningProcess {
         self.spawn_first(number, &[]).ready().await
     }
 
-    pub(crate) fn spawn_first(&self, number: usize, more: &[&str]) -> Running {
-        let letter = LETTERS.chars().nth(number - 1).unwrap();
+    pub(crate) fn spawn_first(&self, number: usize, more: &[&str]) -> RunningProcess {
+        let letter = HOST_LETTERS.chars().nth(number - 1).unwrap();
         let arguments = [&["node", "--initialize"], more].concat();
         self.spawn_node(letter, number, &arguments)
     }
 
     /// Spawns a node with the first three nodes as its `--members`.
-    pub(crate) fn spawn_node(&self, letter: char, number: usize, arguments: &[&str]) -> Running {
+    pub(crate) fn spawn_node(&self, letter: char, number: usize, arguments: &[&str]) -> RunningProcess {
         let first: Vec<&Host> = "abc".chars().map(|letter| &self.hosts[&letter]).collect();
         let members: Vec<String> = (1..).zip(&first).map(|(node, host)| format!("{node}={}", host.grpc)).collect();
         let host = &self.hosts[&letter];
@@ -380,7 +380,7 @@ pub(crate) fn commands_of(page: &str) -> Vec<&str> {
 }
 
 pub(crate) async fn seriatim(arguments: Vec<String>) -> Output {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(BINARY);
     command.args(arguments);
     in_time(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
 }

@@ -10,12 +10,12 @@ use ledger::{AssetType, Leg, Quantity, Terms};
 
 use super::clients::{eventually, in_time, key};
 use super::load::total_held;
-use super::pace::Pace;
+use super::pace::LoadThrottle;
 
 /// Number of pairs that settle concurrently. Each pair makes one settlement after another.
 pub(crate) const PAIRS: u8 = 4;
 /// Units of each asset that a pair starts with: more than it settles.
-const ISSUED: i128 = 1_000_000;
+const ISSUED_UNITS: i128 = 1_000_000;
 
 /// The start and end times of one settlement, as seen by its client.
 #[derive(Debug, Clone, Copy)]
@@ -25,12 +25,12 @@ pub(crate) struct TimedSettlement {
 }
 
 /// A background load in which pairs of parties settle until they are stopped.
-pub(crate) struct Settling {
+pub(crate) struct SettlementLoad {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicUsize>,
     /// Descriptions of the settlements that failed.
     failed: Arc<Mutex<Vec<String>>>,
-    pace: Pace,
+    pace: LoadThrottle,
     pairs: Vec<tokio::task::JoinHandle<Vec<TimedSettlement>>>,
 }
 
@@ -45,7 +45,8 @@ impl IssuerPair {
         let open = async |seed| Account::open(client, key(seed)).await.unwrap();
         let pair = Self { payer: open(100 + number).await, seller: open(200 + number).await };
         for (party, symbol) in [(&pair.payer, "CASH"), (&pair.seller, "BOND")] {
-            let issued = party.issue(symbol.parse().unwrap(), party.party(), Quantity::new(ISSUED)).await.unwrap();
+            let issued =
+                party.issue(symbol.parse().unwrap(), party.party(), Quantity::new(ISSUED_UNITS)).await.unwrap();
             assert!(issued.is_committed(), "{issued:?}");
         }
         pair
@@ -73,11 +74,11 @@ impl IssuerPair {
     }
 }
 
-impl Settling {
+impl SettlementLoad {
     pub(crate) async fn start(client: &Client) -> Self {
         let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let failed = Arc::<Mutex<Vec<String>>>::default();
-        let (pace, mut pairs) = (Pace::default(), Vec::new());
+        let (pace, mut pairs) = (LoadThrottle::default(), Vec::new());
         for number in 0..PAIRS {
             let (pair, client) = (IssuerPair::open(client, number).await, client.clone());
             let (stop, count, failed) = (Arc::clone(&stop), Arc::clone(&count), Arc::clone(&failed));
@@ -140,6 +141,6 @@ pub(crate) async fn assert_settled_once(client: &Client, settled: &[Vec<TimedSet
         let cash = AssetType { issuer: payer, symbol: "CASH".parse().unwrap() };
         let units = i128::try_from(settled.len()).unwrap();
         assert_eq!(total_held(client, &seller, cash).await.0, units);
-        assert_eq!(total_held(client, &payer, cash).await.0, ISSUED - units);
+        assert_eq!(total_held(client, &payer, cash).await.0, ISSUED_UNITS - units);
     }
 }

@@ -9,19 +9,19 @@ use serde_json::Value;
 use test_cluster::byzantine::{forged, replacing, signature_of, start_approving_validator, start_lying_node};
 
 use super::clients::{commit, commit_something, eventually, issue, key};
-use super::roles::{FIRST, attested, key_file, nodes, owned, require_validator, run_ok, wait_for_node_keys};
-use super::runner::{LEDGER, Running, Stage, run};
+use super::roles::{INITIAL_HOSTS, attested, key_file, nodes, owned, require_validator, run_ok, wait_for_node_keys};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, run};
 
 fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-fn path(stage: &Stage, name: &str) -> String {
+fn path(stage: &RunbookRunner, name: &str) -> String {
     stage.path(name).display().to_string()
 }
 
 /// Configures and starts a prover that follows these nodes. Returns its key, too.
-async fn start_prover(stage: &Stage, nodes: &str) -> (Running, String) {
+async fn start_prover(stage: &RunbookRunner, nodes: &str) -> (RunningProcess, String) {
     let (file, key) = key_file(stage, "prover.key").await;
     run_ok(&["admin", "add-prover", &key, "--endpoint", stage.grpc('a')]).await;
     let (data, http) = (path(stage, "prover"), &stage.hosts[&'v'].http);
@@ -41,9 +41,9 @@ async fn fails(arguments: &[&str], saying: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_transaction() {
-    let stage = Stage::new("");
+    let stage = RunbookRunner::new("");
     let _nodes = stage.start_cluster(&[]).await;
-    let (client, all) = (stage.client(FIRST), nodes(&stage));
+    let (client, all) = (stage.client(INITIAL_HOSTS), nodes(&stage));
     start_approving_validator(LEDGER, &key(66), &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
     let node_keys = require_validator(&stage, &key(66).party().to_string()).await.join(",");
     let (_prover, prover) = start_prover(&stage, &all).await;
@@ -90,9 +90,9 @@ async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_trans
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands() {
-    let stage = Stage::new("");
+    let stage = RunbookRunner::new("");
     let _nodes = stage.start_cluster(&[]).await;
-    let (client, node_keys) = (stage.client(FIRST), wait_for_node_keys(&stage).await.join(","));
+    let (client, node_keys) = (stage.client(INITIAL_HOSTS), wait_for_node_keys(&stage).await.join(","));
     let transaction = issue(&client, &key(1), key(2).party(), 5).await;
     let (batch, id) = (commit(&client, &transaction).await, transaction.id().to_string());
     let spoiling = replacing(signature_of(&transaction), Signature::from_bytes([3; 64]));

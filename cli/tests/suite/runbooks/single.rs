@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::clients::{eventually, in_time, issue, key};
-use super::runner::{Running, Stage, errors};
+use super::runner::{RunbookRunner, RunningProcess, errors};
 
 fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-impl Stage {
+impl RunbookRunner {
     /// The path of a file in this test's directory.
     pub(super) fn file(&self, name: &str) -> String {
         self.path(name).display().to_string()
@@ -38,7 +38,7 @@ impl Stage {
     }
 
     /// Starts the only node of a ledger.
-    pub(super) async fn start_alone(&self, letter: char, options: &str) -> Running {
+    pub(super) async fn start_alone(&self, letter: char, options: &str) -> RunningProcess {
         let host = &self.hosts[&letter];
         let (data, grpc, http) = (host.data.display(), &host.grpc, &host.http);
         let line = format!("node --cluster venue {options} --data-dir {data} --listen {grpc} --http-listen {http}");
@@ -46,7 +46,7 @@ impl Stage {
     }
 
     /// Starts a ledger on machine `a`, and registers `prover.key`.
-    pub(super) async fn start_pruning(&self) -> Running {
+    pub(super) async fn start_pruning(&self) -> RunningProcess {
         let node = self.start_alone('a', "--id 1 --initialize").await;
         self.must('a', &format!("admin add-prover {}", self.must('a', "key prover.key").await)).await;
         self.must('a', "admin keep-history 10s").await;
@@ -54,7 +54,7 @@ impl Stage {
     }
 
     /// Starts a prover with `prover.key` and an empty directory. `options` is empty, or begins with a space.
-    pub(super) fn spawn_empty_prover(&self, letter: char, options: &str) -> Running {
+    pub(super) fn spawn_empty_prover(&self, letter: char, options: &str) -> RunningProcess {
         let (directory, key, node, http) =
             (self.file("proving"), self.file("prover.key"), self.grpc(letter), &self.hosts[&'f'].http);
         drop(fs::remove_dir_all(&directory));

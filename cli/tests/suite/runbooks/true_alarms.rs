@@ -5,7 +5,8 @@ use std::fs;
 use test_cluster::byzantine::{forged, start_approving_validator};
 
 use super::alarms::{
-    PROVER, diagnose, fails, fingerprint, new_stage, passes, spawn_prover, wait_for_conditions, wait_for_prover, words,
+    PROVER_HOST, diagnose, fails, fingerprint, new_stage, passes, spawn_prover, wait_for_conditions, wait_for_prover,
+    words,
 };
 use super::clients::{commit, issue, key};
 use super::roles::{key_file, nodes, prover, require_validator};
@@ -23,8 +24,8 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     let node_keys = require_validator(&stage, &faulty.party().to_string()).await.join(",");
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
     passes(&stage, &format!("admin add-prover {prover_key}")).await;
-    let directory = format!("{}-prover", stage.hosts[&PROVER].data.display());
-    let proving = prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&PROVER].http).await;
+    let directory = format!("{}-prover", stage.hosts[&PROVER_HOST].data.display());
+    let proving = prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&PROVER_HOST].http).await;
     passes(&stage, "trust init").await;
     let back_up = "backups run backups/venue --once";
     passes(&stage, back_up).await;
@@ -33,7 +34,7 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     commit(&client, &earlier).await;
     let theft = forged(&issue(&client, &key(1), faulty.party(), 1_000_000).await, &faulty);
     let batch = commit(&client, &theft).await;
-    wait_for_conditions(&stage, PROVER, &["proof_refuted"]).await;
+    wait_for_conditions(&stage, PROVER_HOST, &["proof_refuted"]).await;
     let later = issue(&client, &key(1), key(2).party(), 7).await;
     commit(&client, &later).await;
     passes(&stage, back_up).await;
@@ -79,13 +80,13 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     let flags = format!("--nodes {} --listen {} --http-listen {}", stage.grpc('d'), host.grpc, host.http);
     let validator = format!("validator --cluster venue --key-file {} {flags}", file.display());
     let _validator = stage.start_process("validator", words(&validator)).await;
-    let _prover = spawn_prover(&stage, PROVER, 'd', &prover_file, "").ready().await;
+    let _prover = spawn_prover(&stage, PROVER_HOST, 'd', &prover_file, "").ready().await;
 
     let client = stage.client("d");
     assert!(commit(&client, &earlier).await < batch && commit(&client, &later).await > batch);
     assert!(!client.submit(&theft).await.is_committed());
     wait_for_prover(&client, &prover_key).await;
-    wait_for_conditions(&stage, PROVER, &[]).await;
+    wait_for_conditions(&stage, PROVER_HOST, &[]).await;
     stage.replacements.push(("FINGERPRINT", fingerprint(&stage, 'd').await));
     stage.run_ok("seriatim trust update --accept FINGERPRINT --accept-history --endpoint d:7400").await;
     let audit = stage.run_ok("seriatim verify ledger --endpoint d:7400").await;

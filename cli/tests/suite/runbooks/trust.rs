@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::clients::{commit_something, eventually};
 use super::roles::{attested, key_file, owned, prover, wait_for_node_keys};
-use super::runner::{LEDGER, Running, Stage, commands_of, errors, sections_of};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, commands_of, errors, sections_of};
 
 const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
 /// The sections with commands. One test runs the first three, and another runs the rest.
@@ -19,49 +19,49 @@ const SECTIONS: &[&str] =
     &["Create a trust file", "Update the trust file", "Verify the ledger", "Verify a receipt", "Verify a proof"];
 
 /// Runs a command in the runner's directory, with node a as the default endpoint.
-async fn run(stage: &Stage, line: &str) -> Output {
+async fn run(stage: &RunbookRunner, line: &str) -> Output {
     let mut command = stage.command(line.split(' ').map(str::to_owned).collect());
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
     tokio::process::Command::from(command).output().await.unwrap()
 }
 
-async fn done(stage: &Stage, line: &str) -> String {
+async fn done(stage: &RunbookRunner, line: &str) -> String {
     let output = run(stage, line).await;
     assert!(output.status.success(), "{line}: {}", errors(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn shown(stage: &Stage, line: &str) -> Value {
+async fn shown(stage: &RunbookRunner, line: &str) -> Value {
     serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
 }
 
 /// Runs a command that must fail with `reason`, and returns its JSON output.
-async fn refused(stage: &Stage, line: &str, why: &str) -> Value {
+async fn refused(stage: &RunbookRunner, line: &str, why: &str) -> Value {
     let output = run(stage, &format!("{line} --json")).await;
     assert!(output.status.code() == Some(1) && errors(&output).contains(why), "{line}: {}", errors(&output));
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-fn new_stage() -> Stage {
-    let mut stage = Stage::new(PAGE);
+fn new_stage() -> RunbookRunner {
+    let mut stage = RunbookRunner::new(PAGE);
     let file = stage.path("trust.toml").display().to_string();
     stage.environment.push(("SERIATIM_TRUST", file.clone()));
     stage.replacements.push(("trust.toml", file));
     stage
 }
 
-async fn sign_and_submit(stage: &Stage, file: &str) {
+async fn sign_and_submit(stage: &RunbookRunner, file: &str) {
     done(stage, &format!("admin sign {file} --key-file governor.key")).await;
     done(stage, &format!("admin submit {file}")).await;
 }
 
-async fn wait_until_attested(stage: &Stage, prover: &str) {
+async fn wait_until_attested(stage: &RunbookRunner, prover: &str) {
     let newest = stage.client("a").head(client::Consistency::Linearizable).await.unwrap().head.batch;
     eventually(|| async { attested(&stage.status('a').await, prover).filter(|batch| *batch >= newest) }).await;
 }
 
 /// Returns an address that proxies a single connection to node a, as if the node failed after its first response.
-async fn failing_endpoint(stage: &Stage) -> String {
+async fn failing_endpoint(stage: &RunbookRunner) -> String {
     let (listener, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), stage.grpc('a').to_owned());
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -165,7 +165,7 @@ fn every_section_with_commands_is_tested() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
     let (file, key) = key_file(&stage, "prover.key").await;
@@ -200,7 +200,7 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     stage.all_ran_in(&SECTIONS[3..]);
 }
 
-async fn start_alone(stage: &Stage) -> Running {
+async fn start_alone(stage: &RunbookRunner) -> RunningProcess {
     let host = &stage.hosts[&'a'];
     let line = format!(
         "node --initialize --cluster {LEDGER} --id 1 --members 1={0} --advertise {0} --listen {0} --http-listen {1} --data-dir",

@@ -6,18 +6,18 @@ use ledger::protocol::Protocol;
 
 use super::clients::{commit_something, eventually};
 use super::roles::{attested, key_file, prover, require_validator, run_ok, validator, validator_state};
-use super::rolling::Rolling;
-use super::runner::{Stage, errors, run, seriatim};
-use super::settling::{Settling, assert_settled_once};
+use super::rolling::RollingCluster;
+use super::runner::{RunbookRunner, errors, run, seriatim};
+use super::settling::{SettlementLoad, assert_settled_once};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
 const SECTIONS: &[&str] = &["Rolling restart", "Upgrade"];
-const RAISE: &str = "seriatim admin raise-protocol --endpoint a:7400,b:7400,c:7400";
+const RAISE_PROTOCOL_COMMAND: &str = "seriatim admin raise-protocol --endpoint a:7400,b:7400,c:7400";
 
-const NEWEST: u8 = Protocol::NEWEST.number();
+const NEWEST_PROTOCOL: u8 = Protocol::NEWEST.number();
 
 /// Waits until every node reports this active protocol version, and this newest version that it supports.
-async fn wait_for_versions(stage: &Stage, active: u8, newest: u8) {
+async fn wait_for_versions(stage: &RunbookRunner, active: u8, newest: u8) {
     for letter in "abc".chars() {
         eventually(|| async {
             let status = stage.status(letter).await;
@@ -28,7 +28,7 @@ async fn wait_for_versions(stage: &Stage, active: u8, newest: u8) {
 }
 
 /// Waits until the validator has validated new bundles for every node, and the prover has attested the latest batch.
-async fn wait_until_workers_serve(stage: &Stage, validator: &str, prover: &str) {
+async fn wait_until_workers_serve(stage: &RunbookRunner, validator: &str, prover: &str) {
     for letter in "abc".chars() {
         let bundles =
             async || validator_state(&stage.status(letter).await, validator).map_or(0, |(_, bundles)| bundles);
@@ -46,9 +46,9 @@ async fn wait_until_workers_serve(stage: &Stage, validator: &str, prover: &str) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
-    let mut stage = Stage::new(PAGE);
+    let mut stage = RunbookRunner::new(PAGE);
     stage.limit_protocol(Some("1"));
-    let mut nodes = Rolling::start_all(&mut stage).await;
+    let mut nodes = RollingCluster::start_all(&mut stage).await;
     // validators and provers are upgraded before the nodes, and nothing can be certified without them
     stage.limit_protocol(None);
     fs::create_dir(stage.path("keys")).unwrap();
@@ -60,7 +60,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let _prover =
         prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &stage.hosts[&'f'].http).await;
     let client = stage.client("abc");
-    let settling = Settling::start(&client).await;
+    let settling = SettlementLoad::start(&client).await;
     settling.wait_for_progress().await;
     wait_for_versions(&stage, 1, 1).await;
     wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
@@ -76,7 +76,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
             assert!(why.contains("310") && why.contains("node 3 supports only up to version 1"), "{why}");
         }
     }
-    wait_for_versions(&stage, 1, NEWEST).await;
+    wait_for_versions(&stage, 1, NEWEST_PROTOCOL).await;
     wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
 
     // The leader is killed during the protocol upgrade. The third node is paused, so the command has to wait for that
@@ -99,9 +99,12 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let ended = raising.await.unwrap();
     println!("killed in the middle of the raise: {} {}", ended.status, errors(&ended));
     nodes.start(&mut stage, leader).await;
-    let printed = stage.retry(RAISE).await;
-    assert!(printed.contains(&format!("version {} ", NEWEST)) && printed.contains("is active"), "{printed}");
-    wait_for_versions(&stage, NEWEST, NEWEST).await;
+    let printed = stage.retry(RAISE_PROTOCOL_COMMAND).await;
+    assert!(
+        printed.contains(&format!("version {} ", NEWEST_PROTOCOL)) && printed.contains("is active"),
+        "{printed}"
+    );
+    wait_for_versions(&stage, NEWEST_PROTOCOL, NEWEST_PROTOCOL).await;
     settling.wait_for_progress().await;
     wait_until_workers_serve(&stage, &validator_key, &prover_key).await;
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::drivers::{DriverPool, Language};
 use crate::observation::{Notation, select};
 use crate::scenario::{Scenario, Step};
-use crate::venue::{LEDGER_NAME, Venue, asset, key};
+use crate::venue::{LEDGER_NAME, LedgerFixture, asset, key};
 
 /// The time limit of a scenario step. It exceeds the SDK's default timeout, so that only a call that hangs reaches it.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ const SETTLEMENT_FIELDS: [&str; 8] =
 type Call = JoinHandle<Result<Response, NoResponse>>;
 
 struct Run {
-    venue: Venue,
+    venue: LedgerFixture,
     notation: Notation,
     pool: Arc<DriverPool>,
     languages: [Language; 2],
@@ -45,7 +45,7 @@ struct Session {
 pub(crate) async fn run(scenario: &Scenario, languages: [Language; 2], pool: Arc<DriverPool>) -> Result<()> {
     let started_at = Instant::now();
     let mut run = Run {
-        venue: Venue::start().await?,
+        venue: LedgerFixture::start().await?,
         notation: Notation::new()?,
         pool,
         languages,

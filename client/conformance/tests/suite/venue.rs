@@ -45,7 +45,7 @@ fn leg(payer: &str, receiver: &str, text: &str) -> Result<Leg> {
     Ok(Leg { payer: key(payer)?.party(), receiver: key(receiver)?.party(), asset, quantity })
 }
 
-pub(crate) struct Venue {
+pub(crate) struct LedgerFixture {
     pub(crate) ledger: LocalLedger,
     pub(crate) node: Arc<LocalNode>,
     pub(crate) address: SocketAddr,
@@ -55,7 +55,7 @@ pub(crate) struct Venue {
     _clock: JoinSet<()>,
 }
 
-impl Venue {
+impl LedgerFixture {
     pub(crate) async fn start() -> Result<Self> {
         let ledger = LocalLedger::new(LEDGER_NAME);
         ledger.set_incarnation([1; 16]);

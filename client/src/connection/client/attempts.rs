@@ -13,7 +13,7 @@ use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use ledger::Party;
 use proto::addressee::LedgerMismatch;
-use proto::privacy::{PassRefusal, blocked_party};
+use proto::privacy::{CredentialRefusal, blocked_party};
 use proto::problem::{Effect, Retry};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -24,7 +24,7 @@ use crate::connection::endpoint_table::{AttemptFailure, mismatch_among};
 
 /// The minimum remaining time for retrying a call that has certainly not been executed. With less time, the deadline
 /// would interrupt the attempt and make the outcome unknown.
-const REATTEMPT_MIN: Duration = Duration::from_millis(100);
+const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(100);
 /// How long a call waits for unreachable nodes if all reachable nodes serve another ledger. This is long enough for a
 /// node to restart.
 const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ const MISMATCH_TIMEOUT: Duration = Duration::from_secs(3);
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
 
 /// The attempts of a call that have failed.
-struct Attempts {
+struct FailedAttempts {
     started: Instant,
     deadline: Instant,
     count: u32,
@@ -112,7 +112,7 @@ impl Client {
         F: Future<Output = Result<T, Problem>>,
     {
         let (started, unreached) = (Instant::now(), BTreeMap::new());
-        let mut failed = Attempts {
+        let mut failed = FailedAttempts {
             started,
             deadline,
             count: 0,
@@ -160,7 +160,7 @@ impl Client {
 
     /// Chooses the endpoint for the next attempt: the endpoint in use, unless this call has already found it
     /// unreachable and an alternative remains.
-    fn next_endpoint(&self, failed: &Attempts) -> usize {
+    fn next_endpoint(&self, failed: &FailedAttempts) -> usize {
         let current = self.endpoint();
         let mut positions = (0..self.shared.endpoints.len()).map(|step| current.wrapping_add(step));
         let next = positions.find(|it| !failed.unreached.contains_key(&self.table_index(*it))).unwrap_or(current);
@@ -195,7 +195,7 @@ impl Client {
     /// Records a failed attempt. Returns the delay before the next attempt, or the error with which the call fails.
     fn retry_after(
         &self,
-        failed: &mut Attempts,
+        failed: &mut FailedAttempts,
         position: usize,
         failure: AttemptFailure,
     ) -> Result<Duration, Problem> {
@@ -215,15 +215,15 @@ impl Client {
             // the next attempt omits that credential, unless the call needs it
             return Ok(Duration::ZERO);
         }
-        let refusal = PassRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
+        let refusal = CredentialRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
         failed.refused_passes += u32::from(refusal.is_some());
         // a policy can change again while a credential is being renewed
         let refusals_max = self.endpoints() + if self.shared.policies.is_empty() { 0 } else { 2 };
         match problem.retry() {
             // the client has just learned that the ledger is private
-            _ if refusal == Some(PassRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
+            _ if refusal == Some(CredentialRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
             // either the node's clock or the local clock may be wrong
-            _ if refusal == Some(PassRefusal::Invalid) && failed.refused_passes <= refusals_max => {
+            _ if refusal == Some(CredentialRefusal::Invalid) && failed.refused_passes <= refusals_max => {
                 self.doubt_limits();
                 self.leave_endpoint(position);
             }
@@ -245,7 +245,7 @@ impl Client {
             return Err(all_unreachable.clone());
         }
         let pause = self.pause(failed.count, &problem);
-        let needed = if failed.may_have_happened { Duration::ZERO } else { REATTEMPT_MIN };
+        let needed = if failed.may_have_happened { Duration::ZERO } else { RETRY_TIME_LEFT_MIN };
         if Instant::now() + pause + needed >= failed.deadline {
             return Err(all_unreachable.unwrap_or(problem));
         }
@@ -253,7 +253,7 @@ impl Client {
     }
 
     /// Whether a call that has reached no node of the ledger should end before its deadline.
-    fn should_fail_early(&self, failed: &Attempts, all_unreachable: &Problem) -> bool {
+    fn should_fail_early(&self, failed: &FailedAttempts, all_unreachable: &Problem) -> bool {
         let (waited, mismatch) = (failed.started.elapsed(), LedgerMismatch::of(all_unreachable));
         let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];
         let lookup = nodes.iter().filter_map(|node| Some(tls::lookup_delay(node.address()?, waited))).max();

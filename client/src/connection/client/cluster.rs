@@ -16,7 +16,7 @@ use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 
 /// How long a cached cluster description is used unless it is invalidated.
-const FRESH_FOR: Duration = Duration::from_secs(10);
+const CACHE_TTL: Duration = Duration::from_secs(10);
 /// How long a caller waits for a refresh before it falls back on the cached description. Also the delay before the next
 /// refresh if the node was unresponsive or lagging.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -127,7 +127,7 @@ impl Client {
         let cluster = Cluster::try_from(&answer).map_err(|fault| invalid_answer(&fault))?;
         let mut state = self.shared.cluster.lock();
         let epoch = answer.validators.map_or(state.epoch, |validators| validators.epoch);
-        let fresh_for = if epoch < state.epoch { REFRESH_TIMEOUT } else { FRESH_FOR };
+        let fresh_for = if epoch < state.epoch { REFRESH_TIMEOUT } else { CACHE_TTL };
         state.answer = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
         (state.epoch, state.signs_answered) = (state.epoch.max(epoch), state.signs_answered.max(signs));
         Ok(cluster)

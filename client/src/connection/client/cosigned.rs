@@ -19,8 +19,8 @@ use crate::transaction::prepared::SignedTransaction;
 
 /// The initial polling interval, roughly the time that the other party needs on an idle ledger. The interval grows by
 /// 50% after each lookup.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Brings log time up to date on an idle ledger by forcing a new batch. The batch holds one rejected transaction
@@ -43,7 +43,7 @@ impl Client {
     /// Polls until the transaction has an outcome or the deadline passes. The local copy is missing a current
     /// signature, so it is not submitted: its rejection would say nothing about a fully signed copy.
     pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
-        let mut pause = PAUSE_MIN;
+        let mut pause = POLL_INTERVAL_MIN;
         loop {
             if let Some(outcome) = self.look_up(token, deadline).await {
                 return outcome;
@@ -64,7 +64,7 @@ impl Client {
                 return Outcome::unknown(token.clone(), problem);
             }
             sleep_until(Instant::now() + pause).await;
-            pause = (pause * 3 / 2).min(PAUSE_MAX);
+            pause = (pause * 3 / 2).min(POLL_INTERVAL_MAX);
         }
     }
 

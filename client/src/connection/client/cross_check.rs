@@ -35,13 +35,13 @@ const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// identified by their index in the client's list, from 0.
 pub struct Witnesses {
     client: Client,
-    open: Option<OpenWitness>,
+    open: Option<WitnessStream>,
     /// The endpoint that was asked last.
     turn: usize,
     paused_until: BTreeMap<usize, Instant>,
 }
 
-struct OpenWitness {
+struct WitnessStream {
     endpoint: usize,
     next_batch: u64,
     records: BoxStream<'static, Result<BatchRecord, Problem>>,
@@ -135,7 +135,7 @@ impl Witnesses {
             match timeout_at(end, read).await.ok().flatten() {
                 Some((theirs, records, waited)) if theirs == *record => {
                     let (next_batch, waited) = (batch.saturating_add(1), waited + started.elapsed());
-                    self.open = Some(OpenWitness { endpoint, next_batch, records, waited });
+                    self.open = Some(WitnessStream { endpoint, next_batch, records, waited });
                     return SecondOpinion::Same;
                 }
                 Some(_) => {

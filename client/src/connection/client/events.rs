@@ -18,12 +18,12 @@ use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
-type Opening<T> = BoxFuture<'static, Result<Messages<T>, Problem>>;
+type OpenStreamFuture<T> = BoxFuture<'static, Result<Messages<T>, Problem>>;
 /// A function that opens an event stream, paired with a function that extracts the head from each message.
-type EventCall<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> Opening<W>, fn(&W) -> &Bytes);
+type EventCall<W> = (fn(&dyn LedgerApi, wire::WatchEventsRequest) -> OpenStreamFuture<W>, fn(&W) -> &Bytes);
 
-const EVENTS: EventCall<wire::BatchEvents> = (|node, request| node.watch_events(request), |batch| &batch.head);
-const CHANGES: EventCall<wire::BatchChanges> = (|node, request| node.watch_changes(request), |batch| &batch.head);
+const WATCH_EVENTS: EventCall<wire::BatchEvents> = (|node, request| node.watch_events(request), |batch| &batch.head);
+const WATCH_CHANGES: EventCall<wire::BatchChanges> = (|node, request| node.watch_changes(request), |batch| &batch.head);
 
 impl Client {
     /// Streams the events that concern these parties, or all that the client may see. `from_batch` counts from 1; 0 starts with the next
@@ -37,7 +37,7 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
     ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
-        self.watch_events(EVENTS, from_batch, parties, false).await
+        self.watch_events(WATCH_EVENTS, from_batch, parties, false).await
     }
 
     /// Like [`Self::events`], but also includes every withdrawal and expiry whose proposal was pruned. Nodes no longer
@@ -52,7 +52,7 @@ impl Client {
         from_batch: u64,
         parties: &[Party],
     ) -> Result<BoxStream<'static, Result<BatchEvents, Problem>>, Problem> {
-        self.watch_events(EVENTS, from_batch, parties, true).await
+        self.watch_events(WATCH_EVENTS, from_batch, parties, true).await
     }
 
     /// As [`Self::events_with_unattributed`], with the payments and issues that have no reference. Nodes of release 0.4.0 omit those.
@@ -69,7 +69,7 @@ impl Client {
             });
             BatchEvents { head, events: events.into_iter().map(|it| it.event).collect() }
         };
-        match self.watch_events(CHANGES, from_batch, parties, true).await {
+        match self.watch_events(WATCH_CHANGES, from_batch, parties, true).await {
             Err(problem) if problem.kind == ProblemKind::Unsupported => {
                 self.events_with_unattributed(from_batch, parties).await
             }
@@ -80,7 +80,7 @@ impl Client {
     /// Streams an event for every change of these parties' holdings.
     #[compiled_once]
     pub(crate) async fn changes(&self, from_batch: u64, parties: &[Party]) -> Result<Messages<BatchChanges>, Problem> {
-        self.watch_events(CHANGES, from_batch, parties, false).await.map_err(super::reconciliation::needs_upgrade)
+        self.watch_events(WATCH_CHANGES, from_batch, parties, false).await.map_err(super::reconciliation::needs_upgrade)
     }
 
     async fn watch_events<W: Send + 'static, T: for<'a> TryFrom<&'a W, Error = ConversionFault>>(

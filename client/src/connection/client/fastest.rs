@@ -17,9 +17,9 @@ use super::Client;
 /// The minimum time between searches for a faster endpoint.
 pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The time limit for probing an endpoint. A slower endpoint is not worth switching to.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// An endpoint with at most this round-trip time is in the client's region.
-const NEARBY: Duration = Duration::from_millis(15);
+const NEARBY_ROUND_TRIP_MAX: Duration = Duration::from_millis(15);
 
 /// An endpoint that was found to commit faster than the endpoint in use.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +40,9 @@ pub(super) struct BackgroundSearch {
 impl Client {
     /// Whether another endpoint may be faster. Under heavy load, a client stays within its region, which spreads the work over the nodes.
     pub(crate) fn may_find_faster(&self, from: usize, is_light: bool) -> bool {
-        self.shared.prefers_leader && self.endpoints() > 1 && (is_light || self.round_trip(from) > NEARBY)
+        self.shared.prefers_leader
+            && self.endpoints() > 1
+            && (is_light || self.round_trip(from) > NEARBY_ROUND_TRIP_MAX)
     }
 
     /// Searches for an endpoint that commits faster than `from`. Only that node's view of the leader is trusted,
@@ -50,7 +52,7 @@ impl Client {
         if here.node == here.leader || !self.may_find_faster(from, is_light) {
             return None;
         }
-        let is_near = |position| self.round_trip(position) <= NEARBY;
+        let is_near = |position| self.round_trip(position) <= NEARBY_ROUND_TRIP_MAX;
         let mut others: FuturesUnordered<_> =
             (1..self.shared.endpoints.len()).map(|step| self.describe(from.wrapping_add(step))).collect();
         let mut nearest = from;
@@ -62,7 +64,9 @@ impl Client {
                 }
                 break;
             }
-            if there.leader == here.leader && self.round_trip(position) + NEARBY < self.round_trip(nearest) {
+            if there.leader == here.leader
+                && self.round_trip(position) + NEARBY_ROUND_TRIP_MAX < self.round_trip(nearest)
+            {
                 nearest = position;
             }
         }
@@ -97,7 +101,7 @@ impl Client {
     }
 
     async fn describe(&self, position: usize) -> Option<(usize, wire::ClusterInfo)> {
-        let end = Instant::now() + ANSWER_MAX;
+        let end = Instant::now() + PROBE_TIMEOUT;
         let (node, began) = (self.reach(position, end).await.ok()?, Instant::now());
         let about = timeout_at(end, node.get_cluster(wire::GetClusterRequest {})).await.ok()?.ok()?;
         self.shared.endpoint_table.round_trip(self.table_index(position)).record(began.elapsed());

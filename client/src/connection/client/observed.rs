@@ -32,7 +32,7 @@ use crate::transaction::outcome::Outcome;
 
 /// The number of recently chosen heads to retain. An older head needs no check, because newer heads have been submitted
 /// since.
-const CHOSEN_MAX: usize = 1_024;
+const CHOSEN_HEADS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct ObservedHeads {
@@ -104,7 +104,7 @@ impl HeadState {
     fn choose(&mut self, size_min: Sequence) -> Option<SeenHead> {
         let latest = self.latest.filter(|latest| latest.head.size >= size_min && !self.needs_check())?;
         if self.chosen.back().is_none_or(|last| last.head != latest.head) {
-            if self.chosen.len() == CHOSEN_MAX {
+            if self.chosen.len() == CHOSEN_HEADS_MAX {
                 self.chosen.pop_front();
             }
             self.chosen.push_back(latest);

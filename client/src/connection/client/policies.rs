@@ -33,7 +33,7 @@ const CHANGES_MAX: usize = 100_000;
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a client that is waiting for a recovery forces a batch to advance log time. This is well within
 /// [`RecoveryClock::GAP_MS_MAX`].
-const RECOVERY_TICK: Duration = Duration::from_secs(600);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct PolicyCache(Mutex<KnownPolicies>);
@@ -300,7 +300,7 @@ impl Client {
         loop {
             let outcome = self.change_policy(signed).await;
             let ChangeOutcome::Refused(ChangeRefusal::TooEarly { remaining_ms }) = outcome else { return outcome };
-            sleep(Duration::from_millis(remaining_ms).clamp(Duration::from_millis(100), RECOVERY_TICK)).await;
+            sleep(Duration::from_millis(remaining_ms).clamp(Duration::from_millis(100), RECOVERY_POLL_INTERVAL)).await;
         }
     }
 

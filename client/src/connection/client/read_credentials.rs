@@ -16,7 +16,7 @@ use ledger::policy::{PolicyId, ReadCredential};
 use ledger::read_credential::{PassFault, VALIDITY_MS_MAX};
 use ledger::{LogTime, Party, Pass, UnsignedPass};
 use proto::convert::Consistency;
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::Instant;
@@ -26,25 +26,25 @@ use crate::connection::policy::has_retired_keys;
 use crate::connection::signer::Signer;
 
 /// The validity period of the credentials that the client creates, in milliseconds. They are renewed halfway through.
-const OWN_VALIDITY_MS: u64 = 10 * 60 * 1_000;
+const CREDENTIAL_VALIDITY_MS: u64 = 10 * 60 * 1_000;
 /// How long multi-party reads omit the credential of a party that is blocked after a restore.
-const BLOCKED_PAUSE: Duration = Duration::from_secs(10);
+const BLOCKED_PARTY_PAUSE: Duration = Duration::from_secs(10);
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
 
 #[derive(Debug, Default)]
-pub(super) struct Passes {
+pub(super) struct ReadCredentials {
     /// Whether a node has reported that the ledger is private. A private ledger never becomes open again.
     is_private: AtomicBool,
     separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
     /// Set after a node has refused a credential, which a policy change may have revoked.
     doubts_policies: AtomicBool,
-    parties: Mutex<BTreeMap<Party, PassSource>>,
+    parties: Mutex<BTreeMap<Party, CredentialSource>>,
 }
 
 #[derive(Debug, Default)]
-struct PassSource {
+struct CredentialSource {
     signer: Option<Arc<dyn Signer>>,
     pass: Option<ReadCredential>,
     /// Whether a node may have refused the credential. The credential is retained until it is renewed, so that no
@@ -58,9 +58,9 @@ struct PassSource {
     renewing: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl PassSource {
+impl CredentialSource {
     fn is_paused(&self) -> bool {
-        self.blocked_at.is_some_and(|at| at.elapsed() < BLOCKED_PAUSE)
+        self.blocked_at.is_some_and(|at| at.elapsed() < BLOCKED_PARTY_PAUSE)
     }
 }
 
@@ -75,8 +75,8 @@ pub(super) enum Readers<'a> {
     OrCounterparties(&'a Party),
 }
 
-impl Passes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, PassSource>> {
+impl ReadCredentials {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, CredentialSource>> {
         self.parties.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,10 +96,10 @@ impl Passes {
 
     /// Records that a node refused a read for missing or invalid credentials. Returns whether another attempt may
     /// succeed.
-    pub(super) fn note_refusal(&self, refusal: PassRefusal) -> bool {
+    pub(super) fn note_refusal(&self, refusal: CredentialRefusal) -> bool {
         self.note_private();
         let mut parties = self.lock();
-        if refusal == PassRefusal::Invalid {
+        if refusal == CredentialRefusal::Invalid {
             self.doubts_policies.store(true, Ordering::Relaxed);
             parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.is_refused = true);
         }
@@ -236,7 +236,7 @@ impl Client {
     #[must_use]
     pub fn can_read_for(&self, party: &Party) -> bool {
         let is_retired = self.is_retired(party);
-        let is_ready = |source: &PassSource| {
+        let is_ready = |source: &CredentialSource| {
             (source.signer.is_some() && !is_retired)
                 || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
         };
@@ -324,7 +324,7 @@ impl Client {
             }
         }
         let (known, now) = (self.shared.passes.lock(), self.now());
-        let shown = |source: &PassSource| {
+        let shown = |source: &CredentialSource| {
             // if the policy has changed since the renewal, the node's refusal triggers another renewal
             let is_renewable = source.signer.is_some() && source.retired_by.is_none();
             source.pass.filter(|pass| self.is_valid(pass, now) && (needs_all || is_renewable || !self.is_revoked(pass)))
@@ -340,7 +340,7 @@ impl Client {
 
     /// Returns the signers of the parties whose read credentials need renewal.
     fn due(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
-        let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(OWN_VALIDITY_MS / 2));
+        let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(CREDENTIAL_VALIDITY_MS / 2));
         let sources = parties.iter().filter_map(|party| known.get(party));
         let due =
             sources.filter(|source| source.is_refused || source.pass.is_none_or(|pass| !self.is_usable(&pass, soon)));
@@ -365,7 +365,7 @@ impl Client {
             return Ok(());
         }
         let (client, unsigned) =
-            (self.clone(), self.prepare_pass(party, Duration::from_millis(OWN_VALIDITY_MS)).await?);
+            (self.clone(), self.prepare_pass(party, Duration::from_millis(CREDENTIAL_VALIDITY_MS)).await?);
         let mut signing = Box::pin(async move {
             let _guard = guard;
             let signed = client.sign_pass_with(&*signer, unsigned).await;
@@ -402,7 +402,9 @@ impl Client {
             let (client, mut messages, open) = state?;
             loop {
                 let message = messages.next().await?;
-                let Some(PassRefusal::StreamEnded(batch)) = message.as_ref().err().and_then(PassRefusal::of) else {
+                let Some(CredentialRefusal::StreamEnded(batch)) =
+                    message.as_ref().err().and_then(CredentialRefusal::of)
+                else {
                     return Some((message, Some((client, messages, open))));
                 };
                 match open(client.clone(), batch).await {
@@ -454,7 +456,7 @@ mod tests {
             sign_policy_change(&mut change, &*new).await.unwrap();
             assert!(matches!(elsewhere.change_policy(&change).await, ChangeOutcome::Applied(_)));
         }
-        client.shared.passes.note_refusal(PassRefusal::Invalid);
+        client.shared.passes.note_refusal(CredentialRefusal::Invalid);
         assert_eq!(versions().await, [1]);
         assert!(has_retired_keys(&client.all_holdings(&retired.party()).await.unwrap_err()));
         assert!(client.can_read_for(&following.party()) && !client.can_read_for(&retired.party()));

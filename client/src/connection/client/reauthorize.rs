@@ -21,7 +21,7 @@ use crate::transaction::prepared::{Prepared, SignedTransaction};
 use crate::transaction::swap::{SwapAcceptance, SwapFault};
 
 /// The maximum number of times that one transaction is signed again after policy changes.
-const RESIGNS_MAX: u32 = 8;
+const REAUTHORIZATIONS_MAX: u32 = 8;
 
 impl Client {
     /// Checks the accepting party's keys against its policy. The offering party calls this before signing and after
@@ -119,7 +119,7 @@ impl Client {
         first: Outcome,
     ) -> Outcome {
         let (mut submission, mut outcome) = (sent, first);
-        for _ in 0..RESIGNS_MAX {
+        for _ in 0..REAUTHORIZATIONS_MAX {
             if !outcome.is_unauthorised() {
                 break;
             }

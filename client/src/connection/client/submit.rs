@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ledger::{RecordedOutcome, Rejection, TransactionId};
 use proto::convert::{Answer, Consistency, Decision, SubmissionResult};
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use proto::problem::Retry;
 use proto::{Problem, ProblemKind, wire};
 use seams::traces::{Call, Parent, Span, SpanKind};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{Client, invalid_answer};
 use crate::connection::api::LedgerApi;
 use crate::connection::policy::has_retired_keys;
-use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved, VALID_UNTIL};
+use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved, VALID_UNTIL_FIELD};
 use crate::transaction::prepared::SignedTransaction;
 
 impl Client {
@@ -144,7 +144,7 @@ impl Client {
             Ok(status) => status,
             // a client without read access can still learn the outcome by resubmitting the signed bytes
             Err((problem, _))
-                if (PassRefusal::of(&problem).is_some() || has_retired_keys(&problem))
+                if (CredentialRefusal::of(&problem).is_some() || has_retired_keys(&problem))
                     && !token.lacks_a_signature() =>
             {
                 return None;
@@ -188,7 +188,7 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
     });
     if let Some(message) = too_early {
         // the same bytes may be sequenced later, once their expiry is within the validity limit
-        return Err(Problem::bad_request(VALID_UNTIL, message));
+        return Err(Problem::bad_request(VALID_UNTIL_FIELD, message));
     }
     match unknown {
         // whichever error the node reports, the transaction may have committed

@@ -19,10 +19,10 @@ use crate::connection::api::LedgerApi;
 /// election takes.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long calls skip an unresponsive node without probing it again.
-const SKIPPED_FOR: Duration = Duration::from_secs(1);
+const UNRESPONSIVE_SKIP_DURATION: Duration = Duration::from_secs(1);
 /// The maximum number of times that the silence timeout doubles. It doubles with each failover until a node responds to
 /// a call. Otherwise a client on a slow link, whose probes queue behind its uploads, would fail over endlessly.
-const DOUBLINGS_MAX: u32 = 4;
+const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 
 /// Why an attempt at an endpoint has failed.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl EndpointTable {
     ) -> Result<Result<Arc<dyn LedgerApi>, Problem>, AttemptFailure> {
         let silent = |answering| AttemptFailure { problem: self.unanswered(endpoint), answering: Some(answering) };
         let known = self.state().endpoints[endpoint].silent;
-        if let Some((_, answering)) = known.filter(|(at, _)| at.elapsed() < SKIPPED_FOR) {
+        if let Some((_, answering)) = known.filter(|(at, _)| at.elapsed() < UNRESPONSIVE_SKIP_DURATION) {
             return Err(silent(answering));
         }
         tokio::select! {
@@ -110,7 +110,7 @@ impl EndpointTable {
     async fn detect_silence(&self, endpoint: usize) -> usize {
         loop {
             let started = Instant::now();
-            let silence_timeout = self.silence_timeout * (1 << self.state().failovers.min(DOUBLINGS_MAX));
+            let silence_timeout = self.silence_timeout * (1 << self.state().failovers.min(TIMEOUT_DOUBLINGS_MAX));
             sleep(silence_timeout).await;
             let is_silent = || self.state().endpoints[endpoint].heard_at.is_none_or(|at| at <= started);
             if !is_silent() {

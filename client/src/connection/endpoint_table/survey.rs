@@ -17,9 +17,9 @@ use crate::connection::api::LedgerApi;
 /// this much.
 const STRAGGLERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a failed endpoint is probed again, while the survey waits for other endpoints.
-const REPEAT_PAUSE: Duration = Duration::from_millis(250);
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-type Description = Result<Arc<wire::ClusterInfo>, Problem>;
+type ProbeResult = Result<Arc<wire::ClusterInfo>, Problem>;
 /// The result of checking an endpoint: the ledger in use and a handle to the node, or the reason why the endpoint is
 /// unusable.
 type Admission = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
@@ -52,7 +52,7 @@ impl EndpointTable {
             let stragglers = (0..descriptions.len()).filter(|endpoint| descriptions[*endpoint].is_none());
             stragglers.for_each(|endpoint| self.mark_silent(endpoint, chosen.endpoint));
         }
-        let admission = |(endpoint, description): (usize, &Option<Description>)| match description {
+        let admission = |(endpoint, description): (usize, &Option<ProbeResult>)| match description {
             Some(Ok(about)) => self.verify_ledger(endpoint, about),
             Some(Err(problem)) => Err(problem.clone()),
             None => Err(self.unanswered(endpoint)),
@@ -62,7 +62,7 @@ impl EndpointTable {
 
     /// Returns each endpoint's cluster information, or `None` for an endpoint that is much slower than the first usable
     /// node.
-    async fn describe_all(&self) -> Vec<Option<Description>> {
+    async fn describe_all(&self) -> Vec<Option<ProbeResult>> {
         let ask = |endpoint: usize, pause: Option<Duration>| async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
@@ -70,7 +70,7 @@ impl EndpointTable {
             (endpoint, self.inquire(endpoint).await)
         };
         let mut inquiries: FuturesUnordered<_> = (0..self.nodes.len()).map(|endpoint| ask(endpoint, None)).collect();
-        let mut descriptions: Vec<Option<Description>> = vec![None; self.nodes.len()];
+        let mut descriptions: Vec<Option<ProbeResult>> = vec![None; self.nodes.len()];
         let mut deadline = None;
         while descriptions.iter().any(Option::is_none) {
             let next = match deadline {
@@ -83,7 +83,7 @@ impl EndpointTable {
                     deadline.get_or_insert_with(|| Instant::now() + STRAGGLERS_TIMEOUT.max(self.silence_timeout));
                 }
                 Ok(_) => {}
-                Err(_) => inquiries.push(ask(endpoint, Some(REPEAT_PAUSE))),
+                Err(_) => inquiries.push(ask(endpoint, Some(PROBE_RETRY_DELAY))),
             }
             descriptions[endpoint] = Some(description);
         }

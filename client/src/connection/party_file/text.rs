@@ -15,7 +15,7 @@ const FORMAT: i64 = 1;
 const NEWER_FORMAT: i64 = 2;
 const FIELDS: [&str; 6] = ["format", "party", "ledger", "keys", "marker_secret", "changes"];
 const NEWER_FIELDS: [&str; 4] = ["public_keys", "discarded", "unfinished", "approved_version"];
-const INTRODUCTION: &str = "# A Seriatim party file. Keep it private, and back it up with the keys that it lists.";
+const HEADER_COMMENT: &str = "# A Seriatim party file. Keep it private, and back it up with the keys that it lists.";
 
 /// Recognises a party file by its content, even if it has errors.
 #[must_use]
@@ -66,7 +66,7 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
 
 /// Updates the text of a file, which is empty for a new one. Unchanged fields keep their spelling and comments.
 pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<String, String> {
-    let blank = format!("{INTRODUCTION}\nformat = {FORMAT}\nparty = \"{}\"\n", new.party.address());
+    let blank = format!("{HEADER_COMMENT}\nformat = {FORMAT}\nparty = \"{}\"\n", new.party.address());
     let text = if text.trim().is_empty() { blank.as_str() } else { text };
     let old =
         parse(text, directory).map_err(|reason| format!("move the existing file away, or correct it: {reason}"))?;

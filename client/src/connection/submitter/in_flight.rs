@@ -10,7 +10,7 @@ use crate::transaction::outcome::{Outcome, SignedSubmission};
 
 /// A submission that has been enqueued and has no outcome yet.
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(super) struct InFlightSubmission {
     pub(super) submission: SignedSubmission,
     deadline: Instant,
     reply: oneshot::Sender<Vec<Outcome>>,
@@ -24,7 +24,7 @@ pub(super) struct Flight {
     _permit: OwnedSemaphorePermit,
 }
 
-impl Flight {
+impl InFlightSubmission {
     pub(super) fn new(
         submission: SignedSubmission,
         deadline: Instant,
@@ -46,9 +46,9 @@ impl Flight {
 
 /// A pipeline's in-flight submissions, by tag. Invariant: each tag is in `waiting`, in `deferred`, or marked as sent.
 #[derive(Debug, Default)]
-pub(super) struct Flights {
+pub(super) struct InFlightSubmissions {
     next_tag: u64,
-    open: BTreeMap<u64, Flight>,
+    open: BTreeMap<u64, InFlightSubmission>,
     /// The tags of the submissions that are ready to send, in order.
     waiting: VecDeque<u64>,
     /// The tags of the submissions to retry later, ordered by retry time.
@@ -57,7 +57,7 @@ pub(super) struct Flights {
     sent: usize,
 }
 
-impl Flights {
+impl InFlightSubmissions {
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
@@ -75,7 +75,7 @@ impl Flights {
         self.sent
     }
 
-    pub(super) fn get(&self, tag: u64) -> Option<&Flight> {
+    pub(super) fn get(&self, tag: u64) -> Option<&InFlightSubmission> {
         self.open.get(&tag)
     }
 
@@ -85,7 +85,7 @@ impl Flights {
         [first(&self.deferred), first(&self.deadlines)].into_iter().flatten().min()
     }
 
-    pub(super) fn admit(&mut self, flight: Flight) {
+    pub(super) fn admit(&mut self, flight: InFlightSubmission) {
         let tag = self.next_tag;
         self.next_tag += 1;
         self.deadlines.insert((flight.deadline, tag));
@@ -174,7 +174,7 @@ impl Flights {
         }
     }
 
-    fn remove(&mut self, tag: u64) -> Option<Flight> {
+    fn remove(&mut self, tag: u64) -> Option<InFlightSubmission> {
         let flight = self.open.remove(&tag)?;
         self.deadlines.remove(&(flight.deadline, tag));
         self.sent -= usize::from(flight.sent);

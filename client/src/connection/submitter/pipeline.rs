@@ -13,29 +13,33 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::SubmitterOptions;
-use super::in_flight::{Flight, Flights};
+use super::in_flight::{InFlightSubmission, InFlightSubmissions};
 use crate::connection::api::BatchStream;
 use crate::connection::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis};
 
 /// The maximum number of submissions taken from the queue at once.
-const ADMIT_MAX: usize = 1_024;
+const DEQUEUE_MAX: usize = 1_024;
 /// After this many attempts with an unknown outcome, try another node.
 const ATTEMPTS_PER_NODE: u32 = 3;
 /// The lowest value to which overload can reduce the limit on in-flight submissions: one small bundle.
 const IN_FLIGHT_MIN: usize = 64;
 /// The most open submissions that count as light load. A busier pipeline fills bundles by itself, so it does not switch
 /// to the leader, which spreads the work over the nodes.
-const LIGHT_FLIGHTS_MAX: usize = 64;
+const LIGHT_LOAD_SUBMISSIONS_MAX: usize = 64;
 /// How long a pipeline that switched to the nearby leader waits for a response before failing over. This is shorter
 /// than an election, so a follower can forward to the next leader as soon as there is one.
 const LEADER_SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Runs the pipeline until the queue is closed and every submission has an outcome.
-pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mpsc::UnboundedReceiver<Flight>) {
+pub(super) async fn run(
+    client: Client,
+    options: SubmitterOptions,
+    mut queue: mpsc::UnboundedReceiver<InFlightSubmission>,
+) {
     let mut pipeline = Pipeline {
         client,
         options,
-        flights: Flights::default(),
+        flights: InFlightSubmissions::default(),
         link: Link::Idle,
         endpoint: 0,
         failures: 0,
@@ -57,7 +61,7 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
         let wants_to_send = pipeline.wants_to_send();
         tokio::select! {
             // cancel safe: `recv_many` removes submissions only when it returns
-            count = queue.recv_many(&mut arrivals, ADMIT_MAX), if accepting => {
+            count = queue.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
                 accepting = count > 0;
                 arrivals.drain(..).for_each(|flight| pipeline.flights.admit(flight));
             }
@@ -80,7 +84,7 @@ pub(super) async fn run(client: Client, options: SubmitterOptions, mut queue: mp
 
 /// Yields to callers that are about to submit, because a message with many submissions costs little more than a message
 /// with one.
-async fn collect_arrivals(queue: &mut mpsc::UnboundedReceiver<Flight>, flights: &mut Flights) {
+async fn collect_arrivals(queue: &mut mpsc::UnboundedReceiver<InFlightSubmission>, flights: &mut InFlightSubmissions) {
     // Yield twice. The first submission to arrive wakes this task, which ends the first yield early. That consumes the
     // waker, so the second yield runs in full.
     for _ in 0..2 {
@@ -145,7 +149,7 @@ impl Link {
 struct Pipeline {
     client: Client,
     options: SubmitterOptions,
-    flights: Flights,
+    flights: InFlightSubmissions,
     link: Link,
     /// The position of the endpoint that the link leads to.
     endpoint: usize,
@@ -188,7 +192,8 @@ impl Pipeline {
     /// Starts a search for a faster endpoint if one is due. Called when responses arrive. Slow responses cause no
     /// switch within a region, because the pipeline would fail over from an equally slow leader.
     fn search_if_due(&mut self) {
-        let is_light = self.flights.len() <= LIGHT_FLIGHTS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
+        let is_light =
+            self.flights.len() <= LIGHT_LOAD_SUBMISSIONS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
         if self.search.is_none()
             && self.search_due <= Instant::now()
             && self.client.may_find_faster(self.endpoint, is_light)

@@ -22,27 +22,27 @@ const WALLET_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The party's own inputs of an operation, which are claimed again for each attempt.
 #[derive(Clone, Copy)]
-pub(super) enum Needs<'a> {
+pub(super) enum RequiredInputs<'a> {
     /// Positions that hold at least these quantities, in a transaction with this many other inputs.
     Funds(&'a [(AssetType, Quantity)], usize),
     /// Exactly these outputs.
     Outputs(&'a [LiveOutput]),
 }
 
-impl Needs<'_> {
+impl RequiredInputs<'_> {
     pub(super) const NOTHING: Self = Self::Outputs(&[]);
 }
 
 /// Builds a transaction, or an atomic group, from an empty transaction and the claimed inputs.
-type Build<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
+type BuildFn<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<Vec<Prepared>, BuildFault> + Send + 'a;
 
 impl Account {
     /// Like [`Self::run`], for an operation that uses the account's reference as an idempotency key.
     pub(super) async fn run_once(
         &self,
-        needs: Needs<'_>,
+        needs: RequiredInputs<'_>,
         terms: Option<&Terms>,
-        build: &mut Build<'_>,
+        build: &mut BuildFn<'_>,
     ) -> Result<Outcome, AccountFault> {
         self.unless_repeated(self.run(needs, build).await, terms).await
     }
@@ -68,7 +68,11 @@ impl Account {
 
     /// Claims inputs, then builds, signs and submits a transaction. Retries if another transaction spent an input, or
     /// if [`Rebuilds`] requires a rebuild. At the client's deadline, returns the last rejection.
-    pub(super) async fn run(&self, needs: Needs<'_>, build: &mut Build<'_>) -> Result<Outcome, AccountFault> {
+    pub(super) async fn run(
+        &self,
+        needs: RequiredInputs<'_>,
+        build: &mut BuildFn<'_>,
+    ) -> Result<Outcome, AccountFault> {
         let mut deadline = self.client.deadline();
         let (mut rounds, mut rebuilds) = (0_u32, Rebuilds::default());
         loop {
@@ -81,7 +85,8 @@ impl Account {
             }
             let outcome = self.submit(submission, claims).await;
             let lost = outcome.rejection().and_then(lost_input);
-            let lost_race = matches!(needs, Needs::Funds(..)) && inputs.iter().any(|input| Some(input.id) == lost);
+            let lost_race =
+                matches!(needs, RequiredInputs::Funds(..)) && inputs.iter().any(|input| Some(input.id) == lost);
             let was_outdated = rebuilds.should_rebuild(&self.client, &outcome);
             // accounts that compete for one position succeed sooner if they do not all retry at the same time
             let pause = if lost_race { self.client.jittered_pause(rounds) } else { Duration::ZERO };
@@ -93,13 +98,13 @@ impl Account {
         }
     }
 
-    async fn claim(&self, needs: Needs<'_>, deadline: &mut Instant) -> Result<Vec<Claim>, AccountFault> {
+    async fn claim(&self, needs: RequiredInputs<'_>, deadline: &mut Instant) -> Result<Vec<Claim>, AccountFault> {
         match needs {
-            Needs::Funds(funds, other_inputs) => {
+            RequiredInputs::Funds(funds, other_inputs) => {
                 let inputs_max = self.client.cluster().await?.limits.inputs_max.saturating_sub(other_inputs);
                 self.claim_funds(funds, inputs_max, deadline).await
             }
-            Needs::Outputs(outputs) => {
+            RequiredInputs::Outputs(outputs) => {
                 let ids: Vec<OutputId> = outputs.iter().map(|output| output.id).collect();
                 Ok(vec![self.wallet.claim(&ids).ok_or(AccountFault::Claimed)?])
             }

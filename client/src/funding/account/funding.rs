@@ -40,7 +40,7 @@ impl FundsQueues {
 }
 
 /// The asset that keeps an operation from being funded now.
-struct Obstacle {
+struct FundingShortfall {
     asset: AssetType,
     wanted: Quantity,
     shortage: Shortage,
@@ -61,7 +61,7 @@ impl Account {
         let (mut turn, mut is_current) = (None::<tokio::sync::OwnedMutexGuard<Instant>>, false);
         loop {
             let claims_ended = self.queues.claims_ended.notified();
-            let Obstacle { asset, wanted, shortage } = match self.select(funds, inputs_max) {
+            let FundingShortfall { asset, wanted, shortage } = match self.select(funds, inputs_max) {
                 Ok(claims) => {
                     turn.iter_mut().for_each(|turn| **turn = self.client.deadline());
                     return Ok(claims);
@@ -93,13 +93,13 @@ impl Account {
     }
 
     /// Claims the funds of all assets, or of none.
-    fn select(&self, funds: &[(AssetType, Quantity)], inputs_max: usize) -> Result<Vec<Claim>, Obstacle> {
+    fn select(&self, funds: &[(AssetType, Quantity)], inputs_max: usize) -> Result<Vec<Claim>, FundingShortfall> {
         let fragmented =
-            |(asset, wanted)| Obstacle { asset, wanted, shortage: Shortage::Fragmented { wanted, inputs_max } };
+            |(asset, wanted)| FundingShortfall { asset, wanted, shortage: Shortage::Fragmented { wanted, inputs_max } };
         let mut claims = Vec::new();
         for &(asset, wanted) in funds {
             let claim = self.wallet.select(&self.party(), &asset, wanted);
-            let claim = claim.map_err(|shortage| Obstacle { asset, wanted, shortage })?;
+            let claim = claim.map_err(|shortage| FundingShortfall { asset, wanted, shortage })?;
             claims.push(claim);
         }
         let counts = claims.iter().map(|claim| claim.outputs().len());

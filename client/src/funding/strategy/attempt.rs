@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::metrics::SharedMetrics;
 use super::outbox::{Outbox, OutboxFault, PendingDelivery};
-use super::request::{Item, Unsettled};
+use super::request::{PendingRequest, Unsettled};
 use super::scope::StrategyOwner;
 use crate::connection::client::Client;
 use crate::connection::rebuild::Rebuilds;
@@ -24,9 +24,9 @@ use crate::transaction::prepared::{Prepared, SignedTransaction};
 
 /// The maximum number of attempts to resolve an unknown outcome, each lasting until the client's deadline. Together
 /// they outlast a transaction's validity, after which the outcome is definite.
-const RESOLVES_MAX: u32 = 12;
+const RESOLVE_ATTEMPTS_MAX: u32 = 12;
 /// The maximum number of expired allocations that one transaction refunds.
-const EXPIRED_MAX: usize = 200;
+const EXPIRED_REFUNDS_MAX: usize = 200;
 /// The pause before an unknown outcome is resolved again.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -42,13 +42,13 @@ pub(super) struct TransactionSender {
 
 /// A transaction to be built.
 #[derive(Debug, Default)]
-pub(super) struct Draft {
+pub(super) struct TransactionDraft {
     /// The positions to consume, which are already claimed.
     pub(super) claim: Vec<LiveOutput>,
     /// The grants to use.
     pub(super) grants: Vec<LiveOutput>,
     /// The requests to carry out.
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<PendingRequest>,
     /// Positions to create for the party itself, in addition to its change.
     pub(super) pieces: Vec<(AssetType, Quantity)>,
     /// The party's expired allocations to refund.
@@ -108,7 +108,7 @@ impl TransactionSender {
     }
 
     /// Returns the request if the ledger may still carry it out. Otherwise, fails it as expired.
-    pub(super) fn unless_expired(&self, item: Item) -> Option<Item> {
+    pub(super) fn unless_expired(&self, item: PendingRequest) -> Option<PendingRequest> {
         let Some(rejection) = item.request.expired_at(self.client.time_lower_bound()) else { return Some(item) };
         self.metrics.lock().failed += 1;
         item.respond(Unsettled::Rejected(rejection));
@@ -135,7 +135,9 @@ impl TransactionSender {
         };
         expired.sort_by_key(terms);
         let mut refunds = Vec::new();
-        for mut rest in expired.chunk_by(|one, next| terms(one) == terms(next)).flat_map(|it| it.chunks(EXPIRED_MAX)) {
+        for mut rest in
+            expired.chunk_by(|one, next| terms(one) == terms(next)).flat_map(|it| it.chunks(EXPIRED_REFUNDS_MAX))
+        {
             while let batch @ [_, ..] = refundable_prefix(rest) {
                 refunds.push(batch.to_vec());
                 rest = &rest[batch.len()..];
@@ -148,11 +150,12 @@ impl TransactionSender {
     pub(super) async fn return_expired(
         self: &Arc<Self>,
         live: &[LiveOutput],
-        mut on_result: impl FnMut(Draft, AttemptResult),
+        mut on_result: impl FnMut(TransactionDraft, AttemptResult),
     ) {
         for mut expired in self.refunds_of(self.expired_of(live)) {
             while !expired.is_empty() {
-                let (draft, result) = Arc::clone(self).execute(Draft { expired, ..Draft::default() }).await;
+                let (draft, result) =
+                    Arc::clone(self).execute(TransactionDraft { expired, ..TransactionDraft::default() }).await;
                 expired = match &result {
                     AttemptResult::Failed(Unsettled::Rejected(rejection)) => returnable(&draft.expired, rejection),
                     AttemptResult::Committed { .. }
@@ -167,7 +170,7 @@ impl TransactionSender {
     }
 
     /// Builds and sends the transaction, and waits for its outcome. Rebuilds it if its validity or its head is outdated.
-    pub(super) async fn execute(self: Arc<Self>, mut draft: Draft) -> (Draft, AttemptResult) {
+    pub(super) async fn execute(self: Arc<Self>, mut draft: TransactionDraft) -> (TransactionDraft, AttemptResult) {
         let mut rebuilds = Rebuilds::default();
         loop {
             let (signed, body) = match self.build_and_sign(&draft).await {
@@ -193,7 +196,7 @@ impl TransactionSender {
         }
     }
 
-    async fn build_and_sign(&self, draft: &Draft) -> Result<(SignedTransaction, Body), Unsettled> {
+    async fn build_and_sign(&self, draft: &TransactionDraft) -> Result<(SignedTransaction, Body), Unsettled> {
         let party = self.party();
         let mut transaction = self.client.begin().await.map_err(Unsettled::Refused)?;
         let not_after = draft.items.iter().filter_map(|item| item.not_after).min();
@@ -252,7 +255,7 @@ impl TransactionSender {
         }
         let mut outcome = self.submitter.submit(transaction.clone()).await;
         outcome = self.client.reauthorize(&transaction, signers, outcome).await;
-        for _ in 0..RESOLVES_MAX {
+        for _ in 0..RESOLVE_ATTEMPTS_MAX {
             let (Outcome::Unknown { token, .. }, false) = (&outcome, outcome.is_unauthorised()) else { break };
             let token = token.clone();
             sleep(RESOLVE_PAUSE).await;
@@ -289,7 +292,7 @@ impl TransactionSender {
     ) -> (Outcome, Option<PendingDelivery>) {
         let mut outcome = self.client.resolve(token).await;
         let mut overdue = 0;
-        while !outcome.is_definite() && overdue < RESOLVES_MAX {
+        while !outcome.is_definite() && overdue < RESOLVE_ATTEMPTS_MAX {
             overdue += u32::from(self.client.now() >= token.valid_until());
             sleep(RESOLVE_PAUSE).await;
             outcome = self.client.resolve(token).await;
@@ -304,7 +307,7 @@ impl TransactionSender {
         (outcome, delivery)
     }
 
-    pub(super) fn interpret(&self, draft: &Draft, body: &Body, outcome: Outcome) -> AttemptResult {
+    pub(super) fn interpret(&self, draft: &TransactionDraft, body: &Body, outcome: Outcome) -> AttemptResult {
         match outcome {
             Outcome::Committed { record, batch } => {
                 // the outputs of other parties do not matter here
@@ -335,7 +338,7 @@ fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outco
     }
 }
 
-impl Draft {
+impl TransactionDraft {
     /// Finds what caused a rejection: a claimed position, a request, or neither. Inputs are in the order in which the
     /// transaction was built.
     fn blame(&self, rejection: Rejection) -> AttemptResult {
@@ -352,9 +355,12 @@ impl Draft {
         }
         let by_output = |id: &OutputId| {
             if self.claim.iter().any(|output| output.id == *id) {
-                return Some(Culprit::Claim);
+                return Some(RejectionCause::Claim);
             }
-            self.items.iter().position(|item| item.request.allocations().any(|used| used == *id)).map(Culprit::Item)
+            self.items
+                .iter()
+                .position(|item| item.request.allocations().any(|used| used == *id))
+                .map(RejectionCause::Item)
         };
         let mut output = lost_input(&rejection);
         if let Rejection::AllocationExpired { input, .. } = &rejection {
@@ -364,9 +370,9 @@ impl Draft {
         }
         let blamed = output.as_ref().and_then(by_output);
         match (blamed, output) {
-            (Some(Culprit::Claim), Some(output)) => AttemptResult::LostRace(output, rejection),
-            (Some(Culprit::Item(item)), _) => AttemptResult::ItemFailed(item, rejection),
-            (Some(Culprit::Claim) | None, _) => AttemptResult::Failed(Unsettled::Rejected(rejection)),
+            (Some(RejectionCause::Claim), Some(output)) => AttemptResult::LostRace(output, rejection),
+            (Some(RejectionCause::Item(item)), _) => AttemptResult::ItemFailed(item, rejection),
+            (Some(RejectionCause::Claim) | None, _) => AttemptResult::Failed(Unsettled::Rejected(rejection)),
         }
     }
 
@@ -383,7 +389,7 @@ impl Draft {
     }
 }
 
-enum Culprit {
+enum RejectionCause {
     Claim,
     Item(usize),
 }

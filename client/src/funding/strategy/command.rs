@@ -13,7 +13,7 @@ use proto::Problem;
 use proto::convert::Proposal;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::attempt::{AttemptResult, Draft, TransactionSender};
+use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::funds::{Funds, Stock, sum};
 use super::metrics::Metrics;
 use super::outbox::PendingDelivery;
@@ -46,7 +46,7 @@ impl CoSigner for SignsAll {
 
 /// Sends each request as a command of its own.
 #[derive(Debug)]
-pub(super) struct CommandLane {
+pub(super) struct CommandStrategy {
     lane: Arc<CommandWorker>,
     permits: Arc<Semaphore>,
 }
@@ -61,7 +61,7 @@ struct CommandWorker {
     merging: Mutex<()>,
 }
 
-impl CommandLane {
+impl CommandStrategy {
     /// Opens the strategy, after refunding the party's expired proposals.
     pub(super) async fn open(
         sender: Arc<TransactionSender>,
@@ -111,7 +111,7 @@ impl CommandLane {
     }
 }
 
-impl Strategy for CommandLane {
+impl Strategy for CommandStrategy {
     fn settle(&self, request: Request) -> Settlement {
         self.begin(request, None)
     }
@@ -230,7 +230,8 @@ impl CommandWorker {
         if claim.len() > 1
             && funds.stock(asset).free_positions > self.limits.command_inputs_max / terms.legs.len().max(1)
         {
-            let merged = Arc::clone(&self.sender).execute(Draft { claim, ..Draft::default() }).await;
+            let merged =
+                Arc::clone(&self.sender).execute(TransactionDraft { claim, ..TransactionDraft::default() }).await;
             if let (_, AttemptResult::Committed { .. }) = merged {
                 let mut metrics = self.sender.metrics.lock();
                 metrics.committed += 1;

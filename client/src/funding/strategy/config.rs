@@ -7,16 +7,16 @@ use std::time::Duration;
 use super::plan::SplitPlan;
 
 /// The default number of requests per transaction: as many as one transaction holds in the slow-ledger cost model.
-const BATCH: usize = 50;
+const DEFAULT_BATCH_SIZE: usize = 50;
 /// The default time that the first request of a batch waits for more requests. A busy ledger needs this long to fill
 /// batches. On an idle ledger, the shorter limit of half the transaction latency applies instead.
-const LINGER: Duration = Duration::from_millis(10);
+const DEFAULT_LINGER: Duration = Duration::from_millis(10);
 /// How long requests are gathered into a burst before it is planned.
-const GATHER: Duration = Duration::from_millis(20);
+const DEFAULT_GATHER_TIME: Duration = Duration::from_millis(20);
 /// The default number of positions in a pool.
-const TARGET: usize = 100;
+const DEFAULT_POOL_SIZE: usize = 100;
 /// The default number of positions of an asset at which the `bookkeeping` strategy nets them.
-const NET_AT: usize = 100;
+const DEFAULT_NETTING_THRESHOLD: usize = 100;
 
 /// Selects a strategy. As text: `naive`, `serial`, `batching[:N]`, `per-position[:N]`, `bookkeeping[:N]`, `shards[:S[:N]]`,
 /// `p99[:S[:N]]`, `split`, `command`, with N requests per transaction and S positions in the pool.
@@ -119,22 +119,24 @@ impl FromStr for StrategyConfig {
         let numbers: Vec<usize> = parts
             .map(|part| part.parse().ok().filter(|number| *number > 0).ok_or_else(fault))
             .collect::<Result<_, _>>()?;
-        let linger = LINGER;
+        let linger = DEFAULT_LINGER;
         let config = match (name, numbers.as_slice()) {
             ("naive", []) => Self::Naive,
             ("serial", []) => Self::Serial,
-            ("split", []) => Self::Split { plan: None, gather: GATHER },
+            ("split", []) => Self::Split { plan: None, gather: DEFAULT_GATHER_TIME },
             ("command", []) => Self::Command,
-            ("batching", []) => Self::Batching { batch: BATCH, linger },
+            ("batching", []) => Self::Batching { batch: DEFAULT_BATCH_SIZE, linger },
             ("batching", [batch]) => Self::Batching { batch: *batch, linger },
             ("per-position", []) => Self::PerPosition { batch: 1, linger: Duration::ZERO },
             ("per-position", [batch]) => Self::PerPosition { batch: *batch, linger },
-            ("bookkeeping", []) => Self::Bookkeeping { batch: 1, linger: Duration::ZERO, net_at: NET_AT },
-            ("bookkeeping", [batch]) => Self::Bookkeeping { batch: *batch, linger, net_at: NET_AT },
-            ("shards", []) => Self::Shards { target: TARGET, batch: 1, linger: Duration::ZERO },
+            ("bookkeeping", []) => {
+                Self::Bookkeeping { batch: 1, linger: Duration::ZERO, net_at: DEFAULT_NETTING_THRESHOLD }
+            }
+            ("bookkeeping", [batch]) => Self::Bookkeeping { batch: *batch, linger, net_at: DEFAULT_NETTING_THRESHOLD },
+            ("shards", []) => Self::Shards { target: DEFAULT_POOL_SIZE, batch: 1, linger: Duration::ZERO },
             ("shards", [target]) => Self::Shards { target: *target, batch: 1, linger: Duration::ZERO },
             ("shards", [target, batch]) => Self::Shards { target: *target, batch: *batch, linger },
-            ("p99", []) => Self::P99 { target: TARGET, batch: 1, linger: Duration::ZERO },
+            ("p99", []) => Self::P99 { target: DEFAULT_POOL_SIZE, batch: 1, linger: Duration::ZERO },
             ("p99", [target]) => Self::P99 { target: *target, batch: 1, linger: Duration::ZERO },
             ("p99", [target, batch]) => Self::P99 { target: *target, batch: *batch, linger },
             _ => return Err(fault()),

@@ -32,9 +32,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::{AttemptResult, Draft, TransactionSender};
+use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::funds::{Funds, Stock};
-use super::request::{Item, QueueKind, Unsettled};
+use super::request::{PendingRequest, QueueKind, Unsettled};
 use super::selection::{Selection, Selector, SizedPool};
 use super::swapper::Pacing;
 use super::window::CongestionWindow;
@@ -43,14 +43,14 @@ use offers::OfferedFunds;
 use sharing::AssetUse;
 
 /// The maximum number of requests taken from the channel at once.
-const RECEIVED_MAX: usize = 1_024;
+const DEQUEUE_MAX: usize = 1_024;
 /// The minimum batch limit for transactions that spend a pool's large remainder position. There is only one such
 /// position, so requests must share it.
-const REMAINDER_BATCH: usize = 50;
+const REMAINDER_BATCH_SIZE: usize = 50;
 
 /// When to merge free positions of one asset into one. This takes a separate transaction, so requests do not wait for it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Merging {
+pub(super) struct MergePolicy {
     /// The number of free positions at which merging starts.
     pub(super) at: usize,
     /// The number of largest positions that are left unmerged.
@@ -70,19 +70,19 @@ pub(super) struct EngineOptions {
     /// Whether each asset has a queue of its own.
     pub(super) by_asset: bool,
     /// When to merge positions; `None` for never.
-    pub(super) merging: Option<Merging>,
+    pub(super) merging: Option<MergePolicy>,
     /// How many times a request is retried before it fails.
     pub(super) retries_max: u32,
     /// How long a request waits for claimed positions before it fails.
     pub(super) funds_timeout: Duration,
     /// How often the party's outputs are reread to pick up external changes.
     pub(super) refresh_every: Duration,
-    pub(super) refresh: Refresh,
+    pub(super) refresh: RefreshMode,
 }
 
 /// When the periodic reads of the party's outputs happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refresh {
+pub(crate) enum RefreshMode {
     /// Refresh even while idle, which keeps [`super::Strategy::stocks`] current.
     Always,
     /// While idle, refresh only to refund expired allocations. The next request triggers the skipped refresh.
@@ -95,7 +95,7 @@ type QueueId = (Option<AssetType>, QueueKind);
 /// A queue: its waiting requests, and the number of its open transactions.
 #[derive(Debug, Default)]
 struct RequestQueue {
-    waiting: VecDeque<Item>,
+    waiting: VecDeque<PendingRequest>,
     open: usize,
     /// Whether the first request waits for an event that will mark the queue dirty. Requests that arrive behind it change nothing.
     is_blocked: bool,
@@ -108,18 +108,18 @@ struct RequestQueue {
 
 /// The purpose of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum TransactionPurpose {
     Requests(QueueId),
     /// Merges or rebalances positions. Only one at a time per asset.
-    Upkeep(AssetType),
+    Maintenance(AssetType),
     /// Refunds expired allocations.
-    Return,
+    Refund,
     /// Reserves funds for swaps, in a transaction that another task builds and sends.
-    Loan,
+    Reservation,
 }
 
 /// A transaction that has ended, and how long it took.
-type FinishedAttempt = (Purpose, Draft, AttemptResult, Duration);
+type FinishedAttempt = (TransactionPurpose, TransactionDraft, AttemptResult, Duration);
 type HoldingsTask = JoinHandle<Result<Vec<LiveOutput>, Problem>>;
 
 /// The funds, which only the engine changes and others can read.
@@ -154,7 +154,7 @@ pub(super) struct Engine {
     /// Tracks the latency of recent transactions, and limits how many may be in flight.
     window: CongestionWindow,
     /// Requests that wait for a pause or a lookup before they are retried.
-    backing_off: FuturesUnordered<BoxFuture<'static, Vec<Item>>>,
+    backing_off: FuturesUnordered<BoxFuture<'static, Vec<PendingRequest>>>,
     /// The assets that requests have paid or received. Only these are merged and rebalanced, because anyone can send
     /// the party other assets.
     used: BTreeMap<AssetType, AssetUse>,
@@ -233,14 +233,14 @@ impl Engine {
 
     /// Runs until no further requests can arrive and all have their results.
     #[compiled_once]
-    pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<Item>) {
+    pub(super) async fn run(mut self, mut requests: mpsc::UnboundedReceiver<PendingRequest>) {
         let mut arrivals = Vec::new();
         let mut accepting = true;
         while accepting || self.has_work() {
             let due = self.dispatch(accepting);
             tokio::select! {
                 // cancel safe: `recv_many` removes requests only when it returns
-                count = requests.recv_many(&mut arrivals, RECEIVED_MAX), if accepting => {
+                count = requests.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
                     accepting = count > 0;
                     if !accepting {
                         // no further requests can join a transaction, so stop waiting for them
@@ -252,7 +252,7 @@ impl Engine {
                 }
                 // cancel safe: unfinished transactions stay in `in_flight`
                 Some((purpose, draft, result, latency)) = self.in_flight.next() => {
-                    if let Purpose::Requests(id) = purpose {
+                    if let TransactionPurpose::Requests(id) = purpose {
                         let open = self.queues.get(&id).map_or(1, |queue| queue.open);
                         self.window.ended(draft.items.len(), open, latency, Instant::now());
                     }
@@ -275,8 +275,8 @@ impl Engine {
     pub(super) fn pacing(&self) -> Option<Pacing> {
         let EngineOptions { batch_max, linger, open_max, retries_max, .. } = self.options;
         let open_max = match &self.selector {
-            Selector::Unclaimed => return None,
-            Selector::Everything => 1,
+            Selector::IgnoreClaims => return None,
+            Selector::AllPositions => 1,
             Selector::Shards { target } | Selector::Sized(SizedPool { target, .. }) => open_max.min(*target).max(1),
             Selector::Bookkeeping => open_max,
         };
@@ -288,7 +288,7 @@ impl Engine {
         waiting || !self.in_flight.is_empty() || !self.backing_off.is_empty()
     }
 
-    fn enqueue(&mut self, mut item: Item) {
+    fn enqueue(&mut self, mut item: PendingRequest) {
         // the party needs at least one input of its own, unless it pays under a grant
         let own = usize::from(!matches!(self.selector, Selector::Bookkeeping));
         if item.request.allocations().count() + own > self.limits.inputs_max {
@@ -309,7 +309,7 @@ impl Engine {
         item.queue = kind;
         let id = self.queue_id(&item);
         let queue = self.queues.entry(id).or_default();
-        if kind == QueueKind::Loans && queue.waiting.is_empty() {
+        if kind == QueueKind::Reservations && queue.waiting.is_empty() {
             // restart the funds timeout: the swap may have waited elsewhere, but not for this party's funds
             queue.last_progress_at = Some(Instant::now());
         }
@@ -322,7 +322,7 @@ impl Engine {
     }
 
     /// Puts requests back at the head of their queues, in the order in which they came.
-    fn requeue(&mut self, items: Vec<Item>) {
+    fn requeue(&mut self, items: Vec<PendingRequest>) {
         for item in items.into_iter().rev() {
             // the queue's asset priority belonged to its previous first request
             self.release_reservations(self.queue_id(&item));
@@ -330,15 +330,15 @@ impl Engine {
         }
     }
 
-    fn launch(&mut self, purpose: Purpose, items: Vec<Item>, selection: Selection) {
+    fn launch(&mut self, purpose: TransactionPurpose, items: Vec<PendingRequest>, selection: Selection) {
         let Selection { claim, grants, pieces, .. } = selection;
         if self.uses_claims() {
             self.funds.lock().claim(&claim);
         }
-        self.spawn_attempt(purpose, Draft { claim, grants, items, pieces, ..Draft::default() });
+        self.spawn_attempt(purpose, TransactionDraft { claim, grants, items, pieces, ..TransactionDraft::default() });
     }
 
-    fn spawn_attempt(&mut self, purpose: Purpose, draft: Draft) {
+    fn spawn_attempt(&mut self, purpose: TransactionPurpose, draft: TransactionDraft) {
         let task = seams::tasks::spawn(Arc::clone(&self.sender).execute(draft));
         let started = Instant::now();
         let attempt = async move {
@@ -353,7 +353,7 @@ impl Engine {
     }
 
     const fn uses_claims(&self) -> bool {
-        !matches!(self.selector, Selector::Unclaimed)
+        !matches!(self.selector, Selector::IgnoreClaims)
     }
 }
 

@@ -80,7 +80,7 @@ pub(super) struct Funds {
     free: HashMap<OutputId, (AssetType, Quantity)>,
     /// The asset of each claimed position.
     claimed: HashMap<OutputId, AssetType>,
-    allocated: Allocated,
+    allocated: AllocatedFunds,
     grants: BTreeMap<AssetType, LiveOutput>,
     refresh: Option<PendingRefresh>,
 }
@@ -89,12 +89,12 @@ pub(super) struct Funds {
 /// half a million entries here, and almost none after the next refresh. The entries are therefore in a B-tree, which
 /// grows without pauses, and each refresh replaces the whole tree.
 #[derive(Debug, Default)]
-struct Allocated {
+struct AllocatedFunds {
     outputs: BTreeMap<OutputId, (AssetType, Quantity)>,
     sums: BTreeMap<AssetType, Total>,
 }
 
-impl Allocated {
+impl AllocatedFunds {
     fn insert(&mut self, id: OutputId, asset: AssetType, quantity: Quantity) {
         if self.outputs.insert(id, (asset, quantity)).is_none() {
             self.sums.entry(asset).or_default().add(quantity);
@@ -118,7 +118,7 @@ struct PendingRefresh {
     /// The positions that were free or parked when the refresh started.
     free: BTreeSet<OutputId>,
     /// The allocations that existed when the refresh started and have not been consumed since.
-    allocated: Allocated,
+    allocated: AllocatedFunds,
     /// The outputs consumed since the refresh started, which its result may still include.
     consumed: BTreeSet<OutputId>,
 }

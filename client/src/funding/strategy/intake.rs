@@ -10,7 +10,7 @@ use super::attempt::TransactionSender;
 use super::engine::SharedFunds;
 use super::funds::Stock;
 use super::metrics::Metrics;
-use super::request::{Item, ReferencePair, Request, RequestGuard, Settlement, Unsettled};
+use super::request::{PendingRequest, ReferencePair, Request, RequestGuard, Settlement, Unsettled};
 use super::swapper::{Pacing, Swapper};
 use super::{Strategy, StrategyOptions};
 
@@ -20,7 +20,7 @@ pub(super) struct RequestIntake {
     sender: Arc<TransactionSender>,
     funds: SharedFunds,
     // bounded by the semaphore: every request holds a permit until it has its result
-    requests: mpsc::UnboundedSender<Item>,
+    requests: mpsc::UnboundedSender<PendingRequest>,
     permits: Arc<Semaphore>,
     /// The task's batching and concurrency limits if it can reserve funds for swaps, or else the message for the
     /// `Unsupported` error.
@@ -34,13 +34,13 @@ impl RequestIntake {
         funds: SharedFunds,
         options: &StrategyOptions,
         pacing: Result<Pacing, &'static str>,
-    ) -> (Self, mpsc::UnboundedReceiver<Item>) {
+    ) -> (Self, mpsc::UnboundedReceiver<PendingRequest>) {
         let (requests, arrivals) = mpsc::unbounded_channel();
         (Self { sender, funds, requests, permits: options.permits(), pacing }, arrivals)
     }
 
     fn begin(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
-        let (item, settlement) = Item::new(request, reference, &self.sender, &self.permits);
+        let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             item.second_reference = second;
@@ -89,7 +89,7 @@ impl Swapper {
         not_after: Option<LogTime>,
         guard: Option<RequestGuard>,
     ) -> Settlement {
-        let (item, settlement) = Item::new(request, reference, &self.sender, &self.permits);
+        let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
             (item.not_after, item.guard, item.caller_finds_repeats) = (not_after, guard, true);

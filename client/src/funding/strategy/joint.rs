@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::request::{Reply, Settled, Settlement, Unsettled, report_failure};
-use super::reservation::Needs;
+use super::reservation::RequiredFunds;
 use super::swapper::{Pacing, Swapper};
 use super::window::CongestionWindow;
 use crate::transaction::build_fault::BuildFault;
@@ -34,7 +34,7 @@ use crate::transaction::prepared::SignatureFault;
 use crate::transaction::swap::check_terms;
 
 pub(super) use batch::owner_of_cause;
-use batch::{BatchEnd, SwapBatch};
+use batch::{BatchResult, SwapBatch};
 
 /// Settles swaps among parties whose strategies run in this process. Use one instance for each set of strategies,
 /// because only swaps of the same instance share transactions. Transactions go through one strategy's outbox and
@@ -87,7 +87,7 @@ struct JointSwap {
     terms: Terms,
     references: Vec<(Party, SettlementReference)>,
     /// The funds that the swap needs from each party, in ascending order of party.
-    needs: Vec<Needs>,
+    needs: Vec<RequiredFunds>,
     arrived: Instant,
     retries: u32,
     /// The maximum number of swaps in this swap's next transaction. Lowered when this swap may have caused a
@@ -165,7 +165,7 @@ impl JointParties {
         &self,
         terms: &Terms,
         references: &[(Party, SettlementReference)],
-    ) -> Result<(Vec<Needs>, OwnedSemaphorePermit), Unsettled> {
+    ) -> Result<(Vec<RequiredFunds>, OwnedSemaphorePermit), Unsettled> {
         check_terms(terms, &self.pacing.limits).map_err(BuildFault::from)?;
         let is_here = |party: &Party| self.swappers.iter().any(|swapper| swapper.party() == *party);
         if let Some((leg, absent)) = (0..).zip(&terms.legs).find(|(_, leg)| !is_here(&leg.payer)) {
@@ -224,7 +224,7 @@ impl JointParties {
 struct JointQueue {
     parties: Arc<JointParties>,
     waiting: VecDeque<JointSwap>,
-    in_flight: FuturesUnordered<JoinHandle<BatchEnd>>,
+    in_flight: FuturesUnordered<JoinHandle<BatchResult>>,
     window: CongestionWindow,
 }
 
@@ -243,7 +243,7 @@ impl JointQueue {
             tokio::select! {
                 biased;
                 Some(ended) = self.in_flight.next() => {
-                    let BatchEnd { swaps, latency, again } = ended.expect("a transaction's task neither panics nor is aborted alone");
+                    let BatchResult { swaps, latency, again } = ended.expect("a transaction's task neither panics nor is aborted alone");
                     self.window.ended(swaps, self.in_flight.len() + 1, latency, Instant::now());
                     self.requeue(again);
                 }

@@ -12,7 +12,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Command, Intent, TermsAction};
 
 /// The maximum number of CPUs in a cost model.
-const PROCESSORS_MAX: usize = 1_024;
+const CPUS_MAX: usize = 1_024;
 /// The largest factor by which a model can be slowed down.
 const SLOWDOWN_MAX: u32 = 1_000;
 
@@ -124,7 +124,7 @@ impl FromStr for CostModel {
                 _ => return Err(fault()),
             }
         }
-        if model.processors > PROCESSORS_MAX {
+        if model.processors > CPUS_MAX {
             return Err(fault());
         }
         Ok(model.slowed_down(slowdown))

@@ -18,7 +18,7 @@ use super::attempt::may_succeed_later;
 use super::joint::{JointFault, owner_of_cause};
 use super::outbox::PendingDelivery;
 use super::request::{Settled, Settlement, Unsettled};
-use super::reservation::{Loan, Needs};
+use super::reservation::{FundsReservation, RequiredFunds};
 use super::swapper::{Swapper, result_of};
 use crate::connection::rebuild::Rebuilds;
 use crate::transaction::build_fault::BuildFault;
@@ -75,7 +75,7 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
 
 struct Netting {
     /// Each swapper with the net funds that it must reserve, in ascending order of party.
-    lenders: Vec<(Swapper, Needs)>,
+    lenders: Vec<(Swapper, RequiredFunds)>,
     /// The swapper that stores and sends the transaction.
     sending: Swapper,
     trades: Vec<NettedTrade>,
@@ -184,7 +184,7 @@ impl Netting {
 
     /// Reserves funds from every strategy. A strategy that pays nothing gets an empty reservation, through which it
     /// learns of the positions that its party receives.
-    async fn borrow(&self, loans: &mut Vec<Loan>) -> Result<(), JointFault> {
+    async fn borrow(&self, loans: &mut Vec<FundsReservation>) -> Result<(), JointFault> {
         let paying = self.lenders.iter().filter(|(_, needs)| !needs.is_empty()).count();
         let (first, arrived) = (&self.trades[0].terms, Instant::now());
         for (swapper, needs) in &self.lenders {
@@ -196,7 +196,7 @@ impl Netting {
 
     /// Builds the transaction and collects the signatures. Change is not split as the reservations suggest; each
     /// strategy splits it with its next payment.
-    async fn build_and_sign(&self, loans: &[Loan]) -> Result<(SignedTransaction, Body), JointFault> {
+    async fn build_and_sign(&self, loans: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
         let (of_nobody, client) = (|reason| JointFault { party: None, reason }, &self.sending.sender.client);
         let mut transaction = client.begin().await.map_err(Unsettled::Refused).map_err(of_nobody)?;
         for trade in &self.trades {
@@ -205,7 +205,7 @@ impl Netting {
                 transaction.reference(*party, reference.clone());
             }
         }
-        for Loan { funds, .. } in loans {
+        for FundsReservation { funds, .. } in loans {
             transaction.spend_all(&funds.claim);
             for grant in &funds.grants {
                 transaction.under_grant(grant);

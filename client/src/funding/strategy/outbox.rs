@@ -33,7 +33,7 @@ use crate::connection::client::Client;
 use crate::transaction::outcome::{Outcome, Unresolved};
 use crate::transaction::prepared::SignedTransaction;
 
-use disk::LockedFolder;
+use disk::LockedDirectory;
 pub use disk::OutboxDisk;
 
 /// The extension of outbox files. Each file holds the transactions that were written together.
@@ -108,7 +108,7 @@ impl Drop for PendingDelivery {
         if *self.waiters.get_mut() == 0
             && let Some(shared) = self.outbox.upgrade()
         {
-            Outbox { shared }.enqueue(&self.runtime, OutboxChange::DropKnown(self.transaction));
+            Outbox { shared }.enqueue(&self.runtime, OutboxChange::RemoveResolved(self.transaction));
         }
     }
 }
@@ -117,9 +117,9 @@ type OutboxReply = oneshot::Sender<Result<(), OutboxFault>>;
 
 #[derive(Debug)]
 enum OutboxChange {
-    Keep(TransactionId, Bytes, OutboxReply),
+    Store(TransactionId, Bytes, OutboxReply),
     /// Removes a resolved transaction without syncing. If it reappears after a crash, it is resolved again.
-    DropKnown(TransactionId),
+    RemoveResolved(TransactionId),
     Withdraw(TransactionId, OutboxReply),
 }
 
@@ -138,7 +138,7 @@ impl Outbox {
     /// transactions.
     pub fn open(folder: impl Into<PathBuf>) -> Result<Self, OutboxFault> {
         let folder = folder.into();
-        let disk = LockedFolder::open(&folder).map_err(|source| fault(&folder, source, false))?;
+        let disk = LockedDirectory::open(&folder).map_err(|source| fault(&folder, source, false))?;
         Ok(Self::on_disk(folder, disk))
     }
 
@@ -162,13 +162,13 @@ impl Outbox {
     #[compiled_once]
     pub async fn keep(&self, transaction: &SignedTransaction) -> Result<(), OutboxFault> {
         let (id, bytes) = (transaction.id(), transaction.bytes().clone());
-        self.enqueue_and_wait(|reply| OutboxChange::Keep(id, bytes, reply)).await
+        self.enqueue_and_wait(|reply| OutboxChange::Store(id, bytes, reply)).await
     }
 
     /// Schedules the removal of a transaction whose outcome is recorded in the ledger. Must be called on a tokio
     /// runtime.
     pub fn drop_known(&self, transaction: &TransactionId) {
-        self.enqueue(&Handle::current(), OutboxChange::DropKnown(*transaction));
+        self.enqueue(&Handle::current(), OutboxChange::RemoveResolved(*transaction));
     }
 
     /// Removes a committed transaction once `waiters` callers have received and dropped its result. Must be called on a
@@ -313,7 +313,7 @@ impl Drop for WriterGuard {
             let mut queue = self.shared.queue();
             queue.writer_running = false;
             // drop the replies, so that their callers get an error now instead of waiting for the next change
-            queue.waiting.retain(|change| matches!(change, OutboxChange::DropKnown(_)));
+            queue.waiting.retain(|change| matches!(change, OutboxChange::RemoveResolved(_)));
         }
     }
 }
@@ -337,11 +337,11 @@ impl OutboxInner {
         let (mut rewritten, mut withdraw_replies) = (BTreeSet::new(), Vec::new());
         for change in changes {
             match change {
-                OutboxChange::Keep(transaction, bytes, reply) => {
+                OutboxChange::Store(transaction, bytes, reply) => {
                     kept.insert(transaction, bytes);
                     keep_replies.push(reply);
                 }
-                OutboxChange::DropKnown(transaction) => {
+                OutboxChange::RemoveResolved(transaction) => {
                     if let Some(path) = files.remove(&transaction)
                         && files.forget_empty(&path)
                         && let Err(source) = self.disk.remove(&path)

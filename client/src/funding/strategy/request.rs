@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::attempt::TransactionSender;
 use super::outbox::PendingDelivery;
-use super::reservation::{Loan, LoanRequest};
+use super::reservation::{FundsReservation, ReservationRequest};
 use crate::connection::client::{Client, OperationKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, replace_allocations};
@@ -307,7 +307,7 @@ pub(super) enum QueueKind {
     /// The queue for requests paid from the large remainder position of a `p99` pool.
     Remainder,
     /// The queue for funds reservations.
-    Loans,
+    Reservations,
 }
 
 /// The caller that is waiting for a [`PendingRequest`].
@@ -316,14 +316,14 @@ enum Requester {
     /// references after a failure.
     Application { reply: Reply, permit: OwnedSemaphorePermit, client: Client, party: Party },
     /// A task that reserves funds for its own transaction, with the number of parties in that transaction.
-    Borrower(LoanRequest, usize),
+    Reservation(ReservationRequest, usize),
 }
 
 /// A value that is dropped when its request ends, even if nobody waits for the result.
 pub(crate) type RequestGuard = Box<dyn Send + Sync>;
 
 /// A request with the engine's state for it.
-pub(super) struct Item {
+pub(super) struct PendingRequest {
     pub(super) request: Request,
     pub(super) reference: Option<SettlementReference>,
     pub(super) second_reference: Option<SettlementReference>,
@@ -348,7 +348,7 @@ pub(super) struct Item {
     requester: Requester,
 }
 
-impl Debug for Item {
+impl Debug for PendingRequest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_struct("Item")
@@ -358,7 +358,7 @@ impl Debug for Item {
     }
 }
 
-impl Item {
+impl PendingRequest {
     /// Validates and accepts a request. If it is refused, returns `None` and a future that is ready with the error.
     pub(super) fn new(
         mut request: Request,
@@ -414,7 +414,12 @@ impl Item {
 
     /// Creates the queue entry for a funds reservation. `terms` and `arrived_at` are those of its first swap, which
     /// determines how the entry waits.
-    pub(super) fn of_loan(terms: Terms, loan: LoanRequest, parties: usize, arrived: tokio::time::Instant) -> Self {
+    pub(super) fn of_loan(
+        terms: Terms,
+        loan: ReservationRequest,
+        parties: usize,
+        arrived: tokio::time::Instant,
+    ) -> Self {
         Self {
             request: Request::Settle(Proposal { terms, allocations: Vec::new() }),
             reference: None,
@@ -427,25 +432,25 @@ impl Item {
             needs: loan.swaps.first().cloned().unwrap_or_default(),
             arrived,
             retries: 0,
-            queue: QueueKind::Loans,
+            queue: QueueKind::Reservations,
             batch_max: 1,
             replacements: 0,
-            requester: Requester::Borrower(loan, parties),
+            requester: Requester::Reservation(loan, parties),
         }
     }
 
     /// Returns the requested reservation, if any, and the number of parties in its transaction.
-    pub(super) const fn loan(&self) -> Option<(&LoanRequest, usize)> {
+    pub(super) const fn loan(&self) -> Option<(&ReservationRequest, usize)> {
         match &self.requester {
             Requester::Application { .. } => None,
-            Requester::Borrower(loan, parties) => Some((loan, *parties)),
+            Requester::Reservation(loan, parties) => Some((loan, *parties)),
         }
     }
 
     /// Delivers reserved funds to the requester. If the requester has stopped waiting, the reservation is dropped,
     /// which releases the funds.
-    pub(super) fn lend(self, loan: Loan) {
-        if let Requester::Borrower(request, _) = self.requester {
+    pub(super) fn lend(self, loan: FundsReservation) {
+        if let Requester::Reservation(request, _) = self.requester {
             drop(request.reply.send(Ok(loan)));
         }
     }
@@ -481,7 +486,7 @@ impl Item {
     pub(super) fn respond(self, fault: Unsettled) {
         let (reply, permit, client, party) = match self.requester {
             Requester::Application { reply, permit, client, party } => (reply, permit, client, party),
-            Requester::Borrower(loan, _) => return drop(loan.reply.send(Err(fault))),
+            Requester::Reservation(loan, _) => return drop(loan.reply.send(Err(fault))),
         };
         let references = self.reference.into_iter().chain(self.second_reference).map(|reference| (party, reference));
         let keys = if self.caller_finds_repeats {

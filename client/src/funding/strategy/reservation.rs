@@ -5,26 +5,26 @@ use ledger::{AssetType, Body, Quantity, Sequence};
 use tokio::sync::oneshot;
 
 use super::Swapper;
-use super::attempt::{AttemptResult, Draft, TransactionSender};
+use super::attempt::{AttemptResult, TransactionDraft, TransactionSender};
 use super::request::Unsettled;
 use crate::transaction::builder::TransactionBuilder;
 use crate::transaction::outcome::Outcome;
 
 /// The amount of each asset that one party pays in one swap.
-pub(super) type Needs = Vec<(AssetType, Quantity)>;
+pub(super) type RequiredFunds = Vec<(AssetType, Quantity)>;
 
 /// A request to reserve funds for swaps. Only the first swap can make the request wait or fail; the others are covered
 /// if their funds are free at that time.
 #[derive(Debug)]
-pub(super) struct LoanRequest {
-    pub(super) swaps: Vec<Needs>,
-    pub(super) claim: LoanClaim,
-    pub(super) reply: oneshot::Sender<Result<Loan, Unsettled>>,
+pub(super) struct ReservationRequest {
+    pub(super) swaps: Vec<RequiredFunds>,
+    pub(super) claim: ClaimMode,
+    pub(super) reply: oneshot::Sender<Result<FundsReservation, Unsettled>>,
 }
 
 /// How much the `shards` strategy may claim for a reservation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LoanClaim {
+pub(super) enum ClaimMode {
     /// Any positions, selected as for an ordinary payment.
     Any,
     /// One position, if enough other funds stay free. Otherwise the exact amount.
@@ -34,20 +34,20 @@ pub(super) enum LoanClaim {
 }
 
 /// The result of a reservation's transaction, and a sender that the strategy drops once it has applied the result.
-pub(super) type LoanEnd = (AttemptResult, oneshot::Sender<()>);
+pub(super) type ReservationEnd = (AttemptResult, oneshot::Sender<()>);
 
 /// Funds claimed for a transaction. Dropping the reservation releases them, so hold it for as long as a signed
 /// transaction can spend them. The exception is [`super::Swapper::abandon`].
 #[derive(Debug)]
-pub(crate) struct Loan {
+pub(crate) struct FundsReservation {
     /// The reserved positions and grants, and the outputs to split from the change.
-    pub(super) funds: Draft,
+    pub(super) funds: TransactionDraft,
     /// The indices of the swaps that the reservation pays for, in ascending order. Always starts with 0.
     pub(super) covered: Vec<usize>,
-    pub(super) end: oneshot::Sender<LoanEnd>,
+    pub(super) end: oneshot::Sender<ReservationEnd>,
 }
 
-impl Loan {
+impl FundsReservation {
     /// The result to report if the reservation's transaction was never sent.
     pub(super) const UNUSED: AttemptResult = AttemptResult::Failed(Unsettled::Stopped);
 

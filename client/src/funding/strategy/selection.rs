@@ -10,25 +10,25 @@ use ledger::{AssetType, OutputId, Quantity};
 use seams::Entropy;
 
 use super::funds::{Funds, difference, quantity_of, sum};
-use super::request::{Item, QueueKind};
+use super::request::{PendingRequest, QueueKind};
 use super::sizes::SizeEstimate;
 use crate::connection::holdings::{Merge, summable};
 use crate::transaction::faults::Shortage;
 
 /// The maximum number of extra positions that a transaction merges beyond the inputs that it needs.
-const EXTRA_MERGED_MAX: usize = 16;
+const EXTRA_MERGE_INPUTS_MAX: usize = 16;
 /// The maximum number of positions into which a transaction splits its change.
-const PIECES_MAX: usize = 1_000;
+const SPLIT_OUTPUTS_MAX: usize = 1_000;
 /// The most out-of-range positions that one transaction rebalances.
-const REBALANCED_MAX: usize = 256;
+const REBALANCE_INPUTS_MAX: usize = 256;
 
 /// How positions are chosen.
 #[derive(Debug)]
 pub(super) enum Selector {
     /// All positions of an asset, so that they are merged whenever one is used.
-    Everything,
+    AllPositions,
     /// The largest positions, even if another transaction is using them.
-    Unclaimed,
+    IgnoreClaims,
     /// Selects one position from a pool of about `target` positions of similar size.
     Shards {
         /// The number of positions.
@@ -65,7 +65,7 @@ impl Demand<'_> {
 
 /// The size limits for the next transaction.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bounds {
+pub(super) struct TransactionLimits {
     /// The maximum number of requests in the transaction.
     pub(super) items_max: usize,
     /// The maximum number of positions that the transaction may claim.
@@ -92,21 +92,21 @@ pub(super) enum NotSelected {
     /// A position of `amount` must be split off first. It will pay for the first `items` requests.
     Split { asset: AssetType, amount: Quantity, items: usize },
     /// The first request cannot be paid.
-    Short(Shortage),
+    InsufficientFunds(Shortage),
     /// The first request belongs in the remainder's queue.
-    ToRemainder,
+    MoveToRemainderQueue,
     /// There is no grant for the asset.
     NoGrant,
 }
 
 impl Selector {
     /// Chooses the queue for a request, and records the request's size if the pool is sized.
-    pub(super) fn queue_for(&mut self, item: &Item) -> QueueKind {
+    pub(super) fn queue_for(&mut self, item: &PendingRequest) -> QueueKind {
         if let Some((loan, _)) = item.loan() {
             if let Self::Sized(pool) = self {
                 loan.swaps.iter().filter_map(|needs| needs.first()).for_each(|(_, size)| pool.sizes.observe(*size));
             }
-            return QueueKind::Loans;
+            return QueueKind::Reservations;
         }
         match self {
             Self::Sized(pool) => {
@@ -114,7 +114,7 @@ impl Selector {
                 pool.sizes.observe(size);
                 if size <= pool.sizes.upper() { QueueKind::Main } else { QueueKind::Remainder }
             }
-            Self::Everything | Self::Unclaimed | Self::Shards { .. } | Self::Bookkeeping => QueueKind::Main,
+            Self::AllPositions | Self::IgnoreClaims | Self::Shards { .. } | Self::Bookkeeping => QueueKind::Main,
         }
     }
 
@@ -124,20 +124,20 @@ impl Selector {
         funds: &Funds,
         queue: QueueKind,
         items: &[Demand<'_>],
-        bounds: Bounds,
+        bounds: TransactionLimits,
         entropy: &dyn Entropy,
     ) -> Result<Selection, NotSelected> {
         let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
         match self {
-            Self::Everything => everything(funds, items, bounds),
-            Self::Unclaimed => covering(funds, items, bounds),
+            Self::AllPositions => everything(funds, items, bounds),
+            Self::IgnoreClaims => covering(funds, items, bounds),
             Self::Bookkeeping => bookkeeping(funds, items),
             Self::Shards { target } => match of_one_asset(items) {
                 Some((asset, items)) => shards(funds, *target, asset, items, bounds, entropy),
                 None => covering(funds, items, bounds),
             },
             Self::Sized(pool) => match (of_one_asset(items), queue) {
-                (Some((asset, items)), QueueKind::Main | QueueKind::Loans) => {
+                (Some((asset, items)), QueueKind::Main | QueueKind::Reservations) => {
                     pool.select_from_pool(funds, asset, items)
                 }
                 (Some((asset, items)), QueueKind::Remainder) => pool.select_from_remainder(funds, asset, items, bounds),
@@ -152,11 +152,11 @@ impl Selector {
         &self,
         funds: &Funds,
         items: &[Demand<'_>],
-        bounds: Bounds,
+        bounds: TransactionLimits,
         entropy: &dyn Entropy,
     ) -> Result<Selection, NotSelected> {
-        match self.select(funds, QueueKind::Loans, items, bounds, entropy) {
-            Err(NotSelected::ToRemainder) => self.select(funds, QueueKind::Remainder, items, bounds, entropy),
+        match self.select(funds, QueueKind::Reservations, items, bounds, entropy) {
+            Err(NotSelected::MoveToRemainderQueue) => self.select(funds, QueueKind::Remainder, items, bounds, entropy),
             selected => selected,
         }
     }
@@ -168,9 +168,9 @@ pub(super) fn positions_to_merge(
     funds: &Funds,
     received: &BTreeSet<AssetType>,
     selection: &Selection,
-    bounds: Bounds,
+    bounds: TransactionLimits,
 ) -> Vec<LiveOutput> {
-    let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len()).min(EXTRA_MERGED_MAX);
+    let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len()).min(EXTRA_MERGE_INPUTS_MAX);
     // the asset's total may double, and has to fit in 128 bits
     let cannot_overflow = |asset: &&AssetType| {
         let total = funds.stock(asset).total();
@@ -221,13 +221,13 @@ pub(super) fn total_of(outputs: &[LiveOutput]) -> Quantity {
 
 /// The next step if funds cannot be covered now: wait for open transactions, merge positions, or fail. Funds in proposals are
 /// not waited for, because the other parties decide when a proposal ends.
-fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: Bounds) -> NotSelected {
+fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: TransactionLimits) -> NotSelected {
     match shortage {
         Shortage::Locked { wanted, free, claimed, .. } if sum(free, claimed) >= wanted => NotSelected::Wait,
         Shortage::Fragmented { wanted, .. } => {
             NotSelected::Merge(merge_towards(funds, asset, wanted, bounds.inputs_max))
         }
-        Shortage::Locked { .. } | Shortage::Insufficient { .. } => NotSelected::Short(shortage),
+        Shortage::Locked { .. } | Shortage::Insufficient { .. } => NotSelected::InsufficientFunds(shortage),
     }
 }
 
@@ -245,7 +245,7 @@ fn merge_most_numerous(claim: &[LiveOutput]) -> NotSelected {
     NotSelected::Merge(Selection { claim, ..Selection::default() })
 }
 
-fn everything(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+fn everything(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) -> Result<Selection, NotSelected> {
     let payable = |count: &usize| {
         let needs = needs_of(items.get(..*count).unwrap_or_default());
         needs.iter().all(|(asset, needed)| funds.stock(asset).free >= *needed)
@@ -281,7 +281,7 @@ fn bookkeeping(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSele
 }
 
 /// Covers one request that needs several assets, with the fewest positions of each.
-fn covering(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+fn covering(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) -> Result<Selection, NotSelected> {
     let mut selection = Selection { items: 1, ..Selection::default() };
     for (asset, needed) in needs_of(items.get(..1).unwrap_or_default()) {
         let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
@@ -299,7 +299,7 @@ fn shards(
     target: usize,
     asset: AssetType,
     items: &[Demand<'_>],
-    bounds: Bounds,
+    bounds: TransactionLimits,
     entropy: &dyn Entropy,
 ) -> Result<Selection, NotSelected> {
     let shard = funds.random_largest(&asset, entropy);
@@ -315,18 +315,18 @@ fn shards(
         }
     };
     let live = funds.pool_size(&asset);
-    let inputs_left = bounds.inputs_max.saturating_sub(claim.len()).min(EXTRA_MERGED_MAX);
+    let inputs_left = bounds.inputs_max.saturating_sub(claim.len()).min(EXTRA_MERGE_INPUTS_MAX);
     let too_many = live.saturating_sub(target).min(inputs_left);
     let others: Vec<LiveOutput> =
         funds.free(&asset).filter(|output| !claim.contains(output)).take(too_many).copied().collect();
     claim = summable(claim.into_iter().chain(others)).collect();
     let change = difference(total_of(&claim), paid);
-    let missing = target.saturating_sub(live.saturating_sub(claim.len())).clamp(1, PIECES_MAX);
+    let missing = target.saturating_sub(live.saturating_sub(claim.len())).clamp(1, SPLIT_OUTPUTS_MAX);
     Ok(Selection { items: count, pieces: even_pieces(asset, change, missing), claim, grants: Vec::new() })
 }
 
 /// Chooses one position for each asset that holds exactly what is paid, so that the transaction has no change.
-pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: Bounds) -> Result<Selection, NotSelected> {
+pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) -> Result<Selection, NotSelected> {
     let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
     let holding =
         |asset: &AssetType, amount| funds.smallest_holding(asset, amount).filter(|it| quantity_of(it) == amount);
@@ -392,7 +392,7 @@ impl SizedPool {
         // later requests
         let some_free = funds.free(&asset).any(in_pool);
         let will_be_released = funds.claimed(&asset).any(|output| in_pool(output) && quantity_of(output) >= needed(1));
-        if will_be_released && !some_free { Err(NotSelected::Wait) } else { Err(NotSelected::ToRemainder) }
+        if will_be_released && !some_free { Err(NotSelected::Wait) } else { Err(NotSelected::MoveToRemainderQueue) }
     }
 
     fn select_from_remainder(
@@ -400,7 +400,7 @@ impl SizedPool {
         funds: &Funds,
         asset: AssetType,
         items: &[Demand<'_>],
-        bounds: Bounds,
+        bounds: TransactionLimits,
     ) -> Result<Selection, NotSelected> {
         let mut claim = self.out_of_range(funds, &asset, bounds.inputs_max);
         let (mut count, mut paid) = fitting(items, total_of(&claim));
@@ -423,7 +423,9 @@ impl SizedPool {
         };
         let free_remainder = funds.free(asset).next_back().filter(|output| Some(output.id) == remainder);
         let outside = funds.free(asset).rev().filter(|output| !in_range(output)).take((self.target / 4).max(1));
-        summable(free_remainder.into_iter().chain(outside).copied()).take(inputs_max.min(REBALANCED_MAX)).collect()
+        summable(free_remainder.into_iter().chain(outside).copied())
+            .take(inputs_max.min(REBALANCE_INPUTS_MAX))
+            .collect()
     }
 
     /// Returns the outputs that refill the pool, as far as the change covers them. The rest of the change becomes the
@@ -447,7 +449,7 @@ impl SizedPool {
         }
         let affordable = usize::try_from(change.minor_units() / piece).unwrap_or(usize::MAX);
         // leave at least one pool position's worth for the remainder
-        let count = missing.min(affordable.saturating_sub(1)).min(PIECES_MAX);
+        let count = missing.min(affordable.saturating_sub(1)).min(SPLIT_OUTPUTS_MAX);
         vec![(*asset, Quantity::new(piece)); count]
     }
 

@@ -9,14 +9,14 @@ use hdrhistogram::Histogram;
 use ledger::Quantity;
 
 /// The number of requests recorded in each histogram generation.
-const GENERATION: u64 = 256;
+const REQUESTS_PER_GENERATION: u64 = 256;
 /// The number of histogram generations retained: about two thousand requests, of which twenty are above the 99th
 /// percentile.
-const GENERATIONS: usize = 8;
+const GENERATIONS_MAX: usize = 8;
 /// The estimate is updated after this many requests.
-const ESTIMATED_EVERY: u64 = 32;
+const REQUESTS_PER_UPDATE: u64 = 32;
 /// Sizes are counted to this many significant digits.
-const DIGITS: u8 = 2;
+const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// The 99th percentile of the sizes of recent requests.
 #[derive(Debug)]
@@ -34,9 +34,9 @@ impl SizeEstimate {
     /// Counts the size of a request. Sizes beyond 64 bits count as the largest 64-bit number.
     pub(super) fn observe(&mut self, size: Quantity) {
         let units = u64::try_from(size.minor_units().max(0)).unwrap_or(u64::MAX);
-        if self.generations.back().is_none_or(|newest| newest.len() >= GENERATION) {
+        if self.generations.back().is_none_or(|newest| newest.len() >= REQUESTS_PER_GENERATION) {
             self.generations.push_back(generation());
-            if self.generations.len() > GENERATIONS {
+            if self.generations.len() > GENERATIONS_MAX {
                 self.generations.pop_front();
             }
         }
@@ -48,7 +48,7 @@ impl SizeEstimate {
         }
         self.observed += 1;
         // while there are few samples, update the estimate after every request
-        if self.observed < 2 * ESTIMATED_EVERY || self.observed.is_multiple_of(ESTIMATED_EVERY) {
+        if self.observed < 2 * REQUESTS_PER_UPDATE || self.observed.is_multiple_of(REQUESTS_PER_UPDATE) {
             self.estimate();
         }
     }
@@ -81,7 +81,7 @@ impl SizeEstimate {
 }
 
 fn generation() -> Histogram<u64> {
-    Histogram::new(DIGITS).expect("the number of digits is a constant that is allowed")
+    Histogram::new(SIGNIFICANT_DIGITS).expect("the number of digits is a constant that is allowed")
 }
 
 #[cfg(test)]

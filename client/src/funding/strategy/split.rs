@@ -18,13 +18,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::StrategyOptions;
-use super::attempt::{AttemptResult, Draft, TransactionSender, may_succeed_later};
+use super::attempt::{AttemptResult, TransactionDraft, TransactionSender, may_succeed_later};
 use super::engine::SharedFunds;
 use super::funds::{difference, is_paid_by, quantity_of, sum};
 use super::intake::RequestIntake;
 use super::model::CostModel;
 use super::plan::{PlanBounds, SplitPlan, share};
-use super::request::{Item, Unsettled};
+use super::request::{PendingRequest, Unsettled};
 use super::selection::{Selection, merge_towards, total_of};
 use crate::transaction::faults::Shortage;
 
@@ -55,12 +55,12 @@ pub(super) async fn open(
     let funds = SharedFunds::default();
     let no_swaps = Err("swap in one transaction: `split` plans its positions for whole bursts");
     let (intake, arrivals) = RequestIntake::open(Arc::clone(&sender), funds.clone(), options, no_swaps);
-    let bursts = Bursts { sender, planner, limits, funds, retries_max: options.retries_max };
+    let bursts = BurstWorker { sender, planner, limits, funds, retries_max: options.retries_max };
     drop(seams::tasks::spawn(bursts.run(arrivals)));
     Ok(intake)
 }
 
-struct Bursts {
+struct BurstWorker {
     sender: Arc<TransactionSender>,
     planner: Planner,
     limits: Limits,
@@ -73,7 +73,7 @@ struct Bursts {
 struct Leftover {
     positions: Vec<LiveOutput>,
     /// Requests to be retried.
-    items: Vec<Item>,
+    items: Vec<PendingRequest>,
 }
 
 impl Leftover {
@@ -84,10 +84,10 @@ impl Leftover {
     }
 }
 
-impl Bursts {
+impl BurstWorker {
     #[compiled_once]
-    async fn run(self, mut arrivals: mpsc::UnboundedReceiver<Item>) {
-        let mut burst: Vec<Item> = Vec::new();
+    async fn run(self, mut arrivals: mpsc::UnboundedReceiver<PendingRequest>) {
+        let mut burst: Vec<PendingRequest> = Vec::new();
         loop {
             if burst.is_empty() && arrivals.recv_many(&mut burst, BURST_MAX).await == 0 {
                 return;
@@ -100,7 +100,7 @@ impl Bursts {
                     Ok(_) => {}
                 }
             }
-            let mut by_asset: BTreeMap<AssetType, Vec<Item>> = BTreeMap::new();
+            let mut by_asset: BTreeMap<AssetType, Vec<PendingRequest>> = BTreeMap::new();
             for item in burst.drain(..) {
                 match item.needs.as_slice() {
                     [(asset, _)] => by_asset.entry(*asset).or_default().push(item),
@@ -119,14 +119,14 @@ impl Bursts {
         }
     }
 
-    fn fail(&self, item: Item, fault: Unsettled) {
+    fn fail(&self, item: PendingRequest, fault: Unsettled) {
         self.sender.metrics.lock().failed += 1;
         item.respond(fault);
     }
 
     /// Settles the requests that the party's positions can pay. Returns requests for the next burst: those to be retried, and
     /// those that wait for positions which this burst uses.
-    async fn settle_burst(&self, asset: AssetType, items: Vec<Item>) -> Vec<Item> {
+    async fn settle_burst(&self, asset: AssetType, items: Vec<PendingRequest>) -> Vec<PendingRequest> {
         let mut live = match self.sender.read_ledger().await {
             Ok(live) => live,
             Err(problem) => {
@@ -141,8 +141,9 @@ impl Bursts {
         }
         live.retain(|output| output.contract.asset() == asset || is_paid_by(output, &self.sender.party()));
         self.sender.return_expired(&live, |draft, result| drop(self.apply_result(draft, result))).await;
-        let items: Vec<Item> = items.into_iter().filter_map(|item| self.sender.unless_expired(item)).collect();
-        let needed = items.iter().map(Item::size).fold(Quantity::ZERO, sum);
+        let items: Vec<PendingRequest> =
+            items.into_iter().filter_map(|item| self.sender.unless_expired(item)).collect();
+        let needed = items.iter().map(PendingRequest::size).fold(Quantity::ZERO, sum);
         let claim = match self.claim_funds(&asset, needed).await {
             Ok(claim) => claim,
             Err(fault) => return self.tree(Arc::default(), 1).retry_or_fail_unsent(items, fault),
@@ -181,8 +182,8 @@ impl Bursts {
         later
     }
 
-    fn tree(&self, widths: Arc<[usize]>, batch: usize) -> Tree {
-        Tree { sender: Arc::clone(&self.sender), widths, batch, retries_max: self.retries_max }
+    fn tree(&self, widths: Arc<[usize]>, batch: usize) -> SplitTree {
+        SplitTree { sender: Arc::clone(&self.sender), widths, batch, retries_max: self.retries_max }
     }
 
     /// Why a burst cannot pay for a request. Only the burst itself uses the positions, so claimed ones count as free.
@@ -215,13 +216,15 @@ impl Bursts {
                 funds.claim(&merge.claim);
                 merge
             };
-            let (draft, result) = Arc::clone(&self.sender).execute(Draft { claim, pieces, ..Draft::default() }).await;
+            let (draft, result) = Arc::clone(&self.sender)
+                .execute(TransactionDraft { claim, pieces, ..TransactionDraft::default() })
+                .await;
             self.apply_result(draft, result)?;
         }
     }
 
     /// Applies the result of a transaction without requests.
-    fn apply_result(&self, draft: Draft, result: AttemptResult) -> Result<(), Unsettled> {
+    fn apply_result(&self, draft: TransactionDraft, result: AttemptResult) -> Result<(), Unsettled> {
         let mut funds = self.funds.lock();
         match result {
             AttemptResult::Committed { own, .. } => {
@@ -246,7 +249,7 @@ impl Bursts {
     }
 }
 
-struct Tree {
+struct SplitTree {
     sender: Arc<TransactionSender>,
     /// The number of positions on each level.
     widths: Arc<[usize]>,
@@ -254,14 +257,14 @@ struct Tree {
     retries_max: u32,
 }
 
-impl Tree {
+impl SplitTree {
     /// Settles `items` in the subtree rooted at node `index` of `level`, funded by the positions in `claim`.
     fn node(
         self: Arc<Self>,
         level: usize,
         index: usize,
         claim: Vec<LiveOutput>,
-        items: Vec<Item>,
+        items: Vec<PendingRequest>,
     ) -> BoxFuture<'static, Leftover> {
         async move {
             let parents = self.widths.get(level).copied().unwrap_or(1);
@@ -283,19 +286,19 @@ impl Tree {
         first_child: usize,
         children: usize,
         claim: Vec<LiveOutput>,
-        items: Vec<Item>,
+        items: Vec<PendingRequest>,
     ) -> Leftover {
         let count = items.len();
         let mut items = items.into_iter();
-        let parts: Vec<Vec<Item>> =
+        let parts: Vec<Vec<PendingRequest>> =
             (0..children).map(|child| items.by_ref().take(share(count, children, child)).collect()).collect();
-        let parts: Vec<Vec<Item>> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        let parts: Vec<Vec<PendingRequest>> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let asset = claim.first().map(|output| output.contract.asset());
-        let needs = |part: &Vec<Item>| part.iter().map(Item::size).fold(Quantity::ZERO, sum);
+        let needs = |part: &Vec<PendingRequest>| part.iter().map(PendingRequest::size).fold(Quantity::ZERO, sum);
         let pieces: Vec<(AssetType, Quantity)> =
             asset.into_iter().flat_map(|asset| parts.iter().map(move |part| (asset, needs(part)))).collect();
         let made = pieces.len();
-        let draft = Draft { claim, pieces, ..Draft::default() };
+        let draft = TransactionDraft { claim, pieces, ..TransactionDraft::default() };
         match Arc::clone(&self.sender).execute(draft).await {
             (_, AttemptResult::Committed { own, .. }) => {
                 {
@@ -327,21 +330,22 @@ impl Tree {
     }
 
     /// Settles batches one after another on one position.
-    async fn leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<Item>) -> Leftover {
+    async fn leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> Leftover {
         let mut left = Leftover::default();
-        let mut waiting: std::collections::VecDeque<Item> = items.into();
+        let mut waiting: std::collections::VecDeque<PendingRequest> = items.into();
         let mut batch_max = self.batch;
         while !waiting.is_empty() {
-            let has_other_parties = |item: &Item| !item.request.terms().has_parties_of(waiting[0].request.terms());
+            let has_other_parties =
+                |item: &PendingRequest| !item.request.terms().has_parties_of(waiting[0].request.terms());
             let first_other = waiting.iter().take(batch_max).position(has_other_parties);
             let first_other = first_other.filter(|_| self.sender.client.separates_counterparties());
             let batch = waiting.drain(..first_other.unwrap_or(batch_max).min(waiting.len()));
-            let batch: Vec<Item> = batch.filter_map(|item| self.sender.unless_expired(item)).collect();
+            let batch: Vec<PendingRequest> = batch.filter_map(|item| self.sender.unless_expired(item)).collect();
             let size = batch.len();
             if size == 0 {
                 continue;
             }
-            let draft = Draft { claim: claim.clone(), items: batch, ..Draft::default() };
+            let draft = TransactionDraft { claim: claim.clone(), items: batch, ..TransactionDraft::default() };
             let (mut draft, result) = Arc::clone(&self.sender).execute(draft).await;
             match result {
                 AttemptResult::Committed { transaction, batch, locked, own } => {
@@ -386,20 +390,20 @@ impl Tree {
 
     /// For requests whose transaction failed or has an unknown outcome: returns those that may be retried, and fails the
     /// others.
-    fn retry_or_fail(&self, items: Vec<Item>, fault: Unsettled) -> Vec<Item> {
+    fn retry_or_fail(&self, items: Vec<PendingRequest>, fault: Unsettled) -> Vec<PendingRequest> {
         let unknown = matches!(fault, Unsettled::Unknown { .. });
         let may_retry = !unknown && is_claim_lost(&fault) || may_succeed_later(&fault);
         self.retry_if(may_retry, items, &fault)
     }
 
     /// Like [`Self::retry_or_fail`], for requests that were queued behind the failed transaction and were never sent.
-    fn retry_or_fail_unsent(&self, items: Vec<Item>, fault: Unsettled) -> Vec<Item> {
+    fn retry_or_fail_unsent(&self, items: Vec<PendingRequest>, fault: Unsettled) -> Vec<PendingRequest> {
         let may_retry = is_claim_lost(&fault) || may_succeed_later(&fault);
         let fault = if let Unsettled::Unknown { problem, .. } = fault { Unsettled::Refused(problem) } else { fault };
         self.retry_if(may_retry, items, &fault)
     }
 
-    fn retry_if(&self, may_retry: bool, items: Vec<Item>, fault: &Unsettled) -> Vec<Item> {
+    fn retry_if(&self, may_retry: bool, items: Vec<PendingRequest>, fault: &Unsettled) -> Vec<PendingRequest> {
         let mut retried = Vec::new();
         for mut item in items {
             if may_retry && item.retries < self.retries_max {

@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attempt::TransactionSender;
 use super::outbox::PendingDelivery;
-use super::request::{Item, Kept, Reply, Settled, Settlement, Unsettled};
-use super::reservation::{Loan, LoanClaim, LoanRequest, Needs};
+use super::request::{Kept, PendingRequest, Reply, Settled, Settlement, Unsettled};
+use super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
 use crate::funding::legs::needs_of;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::Context;
@@ -30,7 +30,7 @@ use crate::transaction::swap::{SwapAcceptance, SwapFault, SwapOffer, SwapShare, 
 
 /// The default validity of an offer. It is shorter than the default time that requests wait for funds, so they survive
 /// a counterparty that never responds.
-const VALIDITY: Duration = Duration::from_secs(20);
+const DEFAULT_OFFER_VALIDITY: Duration = Duration::from_secs(20);
 /// How far the clock of the party that offers may be ahead, in milliseconds.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
@@ -52,7 +52,7 @@ pub struct SwapOptions {
 
 impl Default for SwapOptions {
     fn default() -> Self {
-        Self { references: Vec::new(), validity: VALIDITY, not_after: None, handles_rotation: false }
+        Self { references: Vec::new(), validity: DEFAULT_OFFER_VALIDITY, not_after: None, handles_rotation: false }
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Pacing {
 #[derive(Debug, Clone)]
 pub struct Swapper {
     pub(super) sender: Arc<TransactionSender>,
-    pub(super) requests: mpsc::UnboundedSender<Item>,
+    pub(super) requests: mpsc::UnboundedSender<PendingRequest>,
     pub(super) permits: Arc<Semaphore>,
     pub(super) pacing: Pacing,
     pub(super) limits_claims: bool,
@@ -194,7 +194,7 @@ impl Swapper {
 
     /// Releases a reservation whose transaction is waiting for another party's current keys, so that this party's other
     /// requests can proceed. If that transaction commits after all, those requests lose a race and are retried.
-    pub(super) async fn abandon(&self, loan: Loan) {
+    pub(super) async fn abandon(&self, loan: FundsReservation) {
         loan.release().await;
         // refresh the policy, so that if this party's keys are retired, its next attempt fails before anything is sent
         let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
@@ -214,13 +214,13 @@ impl Swapper {
         }
     }
 
-    fn share(&self, loan: &Loan, options: &SwapOptions) -> SwapShare {
+    fn share(&self, loan: &FundsReservation, options: &SwapOptions) -> SwapShare {
         let funds = loan.funds.claim.iter().chain(&loan.funds.grants);
         SwapShare::new(self.party(), funds, options.references.clone()).with_pieces(loan.funds.pieces.clone())
     }
 
     /// The sum of this party's legs, by asset.
-    pub(super) fn needs_of(&self, terms: &Terms) -> Result<Needs, BuildFault> {
+    pub(super) fn needs_of(&self, terms: &Terms) -> Result<RequiredFunds, BuildFault> {
         let party = self.party();
         let own = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party).map(|(number, _)| number);
         needs_of(terms, &own.collect::<Vec<u16>>())
@@ -232,12 +232,12 @@ impl Swapper {
         terms: &Terms,
         options: &SwapOptions,
         validity: Duration,
-    ) -> Result<Loan, Unsettled> {
+    ) -> Result<FundsReservation, Unsettled> {
         // a payment that needs the rest of a shard waits for the swap, which must therefore end before the payment's timeout
-        let claim = match (self.limits_claims, millis(validity) <= millis(VALIDITY) + CLOCK_SKEW_MS_MAX) {
-            (false, _) => LoanClaim::Any,
-            (true, true) => LoanClaim::Shard,
-            (true, false) => LoanClaim::Exact,
+        let claim = match (self.limits_claims, millis(validity) <= millis(DEFAULT_OFFER_VALIDITY) + CLOCK_SKEW_MS_MAX) {
+            (false, _) => ClaimMode::Any,
+            (true, true) => ClaimMode::Shard,
+            (true, false) => ClaimMode::Exact,
         };
         let fault = match self.request_loan(terms, vec![self.needs_of(terms)?], 2, Instant::now(), claim).await {
             Ok(loan) => return Ok(loan),
@@ -252,15 +252,15 @@ impl Swapper {
     pub(super) async fn borrow(
         &self,
         first: &Terms,
-        swaps: Vec<Needs>,
+        swaps: Vec<RequiredFunds>,
         parties: usize,
         arrived: Instant,
-    ) -> Result<Loan, Unsettled> {
-        self.request_loan(first, swaps, parties, arrived, LoanClaim::Any).await
+    ) -> Result<FundsReservation, Unsettled> {
+        self.request_loan(first, swaps, parties, arrived, ClaimMode::Any).await
     }
 
     /// Reserves the funds for a payment that the caller submits itself.
-    pub(crate) async fn borrow_for(&self, payment: Leg) -> Result<Loan, Unsettled> {
+    pub(crate) async fn borrow_for(&self, payment: Leg) -> Result<FundsReservation, Unsettled> {
         let terms = Terms { legs: vec![payment], nonce: 0 };
         self.borrow(&terms, vec![self.needs_of(&terms)?], 1, Instant::now()).await
     }
@@ -268,15 +268,19 @@ impl Swapper {
     async fn request_loan(
         &self,
         first: &Terms,
-        swaps: Vec<Needs>,
+        swaps: Vec<RequiredFunds>,
         parties: usize,
         arrived: Instant,
-        claim: LoanClaim,
-    ) -> Result<Loan, Unsettled> {
+        claim: ClaimMode,
+    ) -> Result<FundsReservation, Unsettled> {
         let (reply, loan) = oneshot::channel();
         // if the task is gone, the reply is dropped
-        let _sent =
-            self.requests.send(Item::of_loan(first.clone(), LoanRequest { swaps, claim, reply }, parties, arrived));
+        let _sent = self.requests.send(PendingRequest::of_loan(
+            first.clone(),
+            ReservationRequest { swaps, claim, reply },
+            parties,
+            arrived,
+        ));
         loan.await.unwrap_or(Err(Unsettled::Stopped))
     }
 }
@@ -327,7 +331,7 @@ impl OpenSwap {
     /// Keeps an offer's claims until it is accepted and has an outcome, is given up, or expires.
     async fn hold_offer(
         self,
-        loan: Loan,
+        loan: FundsReservation,
         mut acceptance: oneshot::Receiver<(Prepared, Reply)>,
         expires_at: Instant,
         handles_rotation: bool,

@@ -14,14 +14,14 @@ const OVERLOAD_FACTOR: u32 = 10;
 /// At least this many requests may be open, however long they take: enough for large bundles at several nodes.
 const REQUESTS_MIN: usize = 8_192;
 /// The smoothing factor of the latency average: each new sample has a weight of 1 divided by this value.
-const WEIGHT: u32 = 8;
+const SMOOTHING_DIVISOR: u32 = 8;
 /// At each adjustment of the limit, the recorded minimum latency grows by 1 part in this value, so an old minimum
 /// expires within about an hour. This adapts to a changed network route, but slowly enough that overload is not
 /// mistaken for a route change.
 const MIN_LATENCY_DECAY: u32 = 16_384;
 
 /// The resolution of timers.
-const TICK: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Adapts the limit on in-flight transactions to their observed latency.
 #[derive(Debug)]
@@ -61,14 +61,19 @@ impl CongestionWindow {
         let half = self.latency.map(|latency| latency / 2);
         let linger = half.map_or(most, |half| most.min(half));
         let is_alone = waiting <= 1 && self.shared_at.is_none_or(|shared_at| now >= shared_at + linger);
-        if open == 0 && (is_alone || half.is_some_and(|half| half < TICK)) { Duration::ZERO } else { linger }
+        if open == 0 && (is_alone || half.is_some_and(|half| half < TIMER_RESOLUTION)) {
+            Duration::ZERO
+        } else {
+            linger
+        }
     }
 
     /// Records the latency of a finished transaction with `requests` requests, and adjusts the limit. `open`
     /// transactions were in flight.
     pub(super) fn ended(&mut self, requests: usize, open: usize, latency: Duration, now: Instant) {
         // one eighth of the new value and seven eighths of the old one, as is usual for round-trip times (RFC 6298)
-        let smoothed = self.latency.map_or(latency, |before| (before * (WEIGHT - 1) + latency) / WEIGHT);
+        let smoothed =
+            self.latency.map_or(latency, |before| (before * (SMOOTHING_DIVISOR - 1) + latency) / SMOOTHING_DIVISOR);
         self.latency = Some(smoothed);
         if requests > 1 {
             self.shared_at = Some(now);

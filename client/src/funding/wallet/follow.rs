@@ -19,7 +19,7 @@ use crate::connection::holdings::{catch_up, read_pages};
 /// How long an update stream may be idle, as a multiple of the attempt timeout, before the wallet tries the next
 /// endpoint. An idle stream can mean that the node is partitioned from its peers. On an idle ledger, each switch costs
 /// one request.
-const SILENCE_ATTEMPTS: u32 = 6;
+const IDLE_TIMEOUT_FACTOR: u32 = 6;
 
 /// The parties' holdings and proposals, read page by page.
 pub(super) struct WalletSnapshot {
@@ -117,7 +117,7 @@ async fn follow_stream(
     shared: &WalletInner,
     next: &mut u64,
 ) -> Problem {
-    let silence_max = client.retry_policy().attempt_max * SILENCE_ATTEMPTS;
+    let silence_max = client.retry_policy().attempt_max * IDLE_TIMEOUT_FACTOR;
     loop {
         match timeout(silence_max, updates.next()).await {
             Ok(Some(Ok(update))) => apply_update(shared, &update, next),

@@ -16,7 +16,7 @@ use crate::transaction::total::Total;
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The lowest possible output id, used as the lower bound of range queries.
-const FIRST_OUTPUT: OutputId = OutputId::from_bytes([0; 32]);
+const OUTPUT_ID_MIN: OutputId = OutputId::from_bytes([0; 32]);
 
 /// The reason why an output cannot be selected as an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl SortedPositions {
 
     /// Returns the positions that hold at least `quantity_min`, in ascending order.
     fn of_at_least(&self, least: Quantity) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
-        self.range((least, FIRST_OUTPUT)..)
+        self.range((least, OUTPUT_ID_MIN)..)
     }
 
     fn range(

@@ -8,13 +8,13 @@ use crate::transaction::text::{doubtful_character, plain_text, tidy_text};
 const NAME_BYTES_MAX: usize = 140;
 /// The maximum length of a simple (ASCII identifier) name, in bytes. It is one less than the length of a hexadecimal
 /// key.
-const SIMPLE_BYTES_MAX: usize = 63;
+const SIMPLE_NAME_BYTES_MAX: usize = 63;
 /// Text with at least this many consecutive hexadecimal digits is treated as a mistyped key, not as a name. For
 /// comparison, an LEI has 20 characters, and an IBAN up to 34.
 const KEY_DIGITS_MIN: usize = 40;
 /// The ASCII punctuation allowed in a name. `@` and `=` are excluded because they separate a name from a symbol and
 /// from a strategy.
-const SIGNS: &str = " &.,/'\"-_()+:!*#";
+const ALLOWED_PUNCTUATION: &str = " &.,/'\"-_()+:!*#";
 
 /// Returns the form in which a name is stored and displayed, or `None` if the name is invalid. Simple names are
 /// converted to lower case, and other names retain their case.
@@ -32,14 +32,14 @@ pub(super) fn kept(text: &str) -> Option<String> {
         || key.replace(' ', "").split(|digit: char| !digit.is_ascii_hexdigit()).any(|run| run.len() >= KEY_DIGITS_MIN);
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(char::is_alphanumeric)
-        && name.chars().all(|it| !it.is_ascii() || it.is_ascii_alphanumeric() || SIGNS.contains(it));
+        && name.chars().all(|it| !it.is_ascii() || it.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(it));
     (is_valid && !is_like_address && doubtful_character(text).is_none()).then(|| name.into_owned())
 }
 
 /// Returns whether `text` is a simple name: a letter followed by ASCII letters, digits, `.`, `-` and `_`, within the
 /// length limit.
 fn is_simple(text: &str) -> bool {
-    text.len() <= SIMPLE_BYTES_MAX
+    text.len() <= SIMPLE_NAME_BYTES_MAX
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }

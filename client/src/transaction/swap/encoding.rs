@@ -16,7 +16,7 @@ const POLICY_VERSION: u8 = 2;
 /// acceptance, which has no version field, and is never a valid signature.
 const AUTHORIZATION_FOLLOWS: Signature = Signature::from_bytes([0xff; 64]);
 /// The maximum size of a swap message. A message is at most slightly larger than the resulting transaction.
-const BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
+const MESSAGE_BYTES_MAX: usize = Limits::V1.transaction_bytes_max + 1_024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct MessageKind {
@@ -102,7 +102,7 @@ impl MessageKind {
     fn decode<T>(self, bytes: &[u8], read: fn(u8, &[u8]) -> io::Result<T>) -> Result<T, SwapFault> {
         let Self { name, version_max, .. } = self;
         let why = match bytes.strip_prefix(self.tag) {
-            _ if bytes.len() > BYTES_MAX => format!("{} bytes are too many for {name}", bytes.len()),
+            _ if bytes.len() > MESSAGE_BYTES_MAX => format!("{} bytes are too many for {name}", bytes.len()),
             Some([version, content @ ..]) if (VERSION..=version_max).contains(version) => match read(*version, content)
             {
                 Ok(message) => return Ok(message),

@@ -2,11 +2,11 @@
 
 use unicode_normalization::char::{canonical_combining_class, is_combining_mark, is_public_assigned};
 
-const NON_JOINER: char = '\u{200c}';
+const ZERO_WIDTH_NON_JOINER: char = '\u{200c}';
 /// The Unicode combining class of the virama, the sign that joins consonants in Indic scripts.
-const VIRAMA: u8 = 9;
+const VIRAMA_COMBINING_CLASS: u8 = 9;
 /// The Unicode blocks of the Indic scripts, from Devanagari to Sinhala.
-const INDIC: std::ops::RangeInclusive<char> = '\u{900}'..='\u{dff}';
+const INDIC_BLOCKS: std::ops::RangeInclusive<char> = '\u{900}'..='\u{dff}';
 
 /// Returns whether the character has the Unicode property `Default_Ignorable_Code_Point`, or is an interlinear
 /// annotation mark.
@@ -93,7 +93,7 @@ pub(super) fn typed_sign(character: char, previous: Option<char>) -> char {
 }
 
 pub(super) const fn is_joiner(character: char) -> bool {
-    matches!(character, NON_JOINER | '\u{200d}')
+    matches!(character, ZERO_WIDTH_NON_JOINER | '\u{200d}')
 }
 
 /// Returns whether `character` is a zero-width joiner or non-joiner that visibly changes its neighbours, as in Persian
@@ -104,8 +104,9 @@ pub(super) fn joiner_shows(before: &str, character: char, next: Option<char>) ->
         return false;
     };
     let letter = before.chars().rev().find(|previous| !is_combining_mark(*previous));
-    (before.ends_with(|previous| canonical_combining_class(previous) == VIRAMA) && INDIC.contains(&next))
-        || (character == NON_JOINER && letter.is_some_and(joins_next) && is_arabic_letter(next))
+    (before.ends_with(|previous| canonical_combining_class(previous) == VIRAMA_COMBINING_CLASS)
+        && INDIC_BLOCKS.contains(&next))
+        || (character == ZERO_WIDTH_NON_JOINER && letter.is_some_and(joins_next) && is_arabic_letter(next))
 }
 
 const fn is_arabic_letter(character: char) -> bool {

@@ -5,24 +5,24 @@ use unicode_normalization::char::is_combining_mark;
 use unicode_security::{GeneralSecurityProfile, skeleton};
 
 /// The placeholder in [`HOMOGLYPHS`] for a script that has no matching letter.
-const NONE: char = '\0';
+const NO_HOMOGLYPH: char = '\0';
 
 /// Letters that look the same. Each row has the Latin, Cyrillic and Greek letter, in that order.
 #[rustfmt::skip]
-const SHAPES: [[char; 3]; 39] = [
+const HOMOGLYPHS: [[char; 3]; 39] = [
     ['A', '\u{410}', '\u{391}'], ['B', '\u{412}', '\u{392}'], ['C', '\u{421}', '\u{3f9}'],
     ['E', '\u{415}', '\u{395}'], ['H', '\u{41d}', '\u{397}'], ['I', '\u{406}', '\u{399}'],
     ['J', '\u{408}', '\u{37f}'], ['K', '\u{41a}', '\u{39a}'], ['M', '\u{41c}', '\u{39c}'],
-    ['N', NONE, '\u{39d}'], ['O', '\u{41e}', '\u{39f}'], ['P', '\u{420}', '\u{3a1}'],
-    ['Q', '\u{51a}', NONE], ['S', '\u{405}', NONE], ['T', '\u{422}', '\u{3a4}'],
-    ['V', '\u{474}', NONE], ['W', '\u{51c}', NONE], ['X', '\u{425}', '\u{3a7}'],
-    ['Y', '\u{423}', '\u{3a5}'], ['Z', NONE, '\u{396}'], ['a', '\u{430}', NONE],
-    ['c', '\u{441}', '\u{3f2}'], ['d', '\u{501}', NONE], ['e', '\u{435}', NONE],
-    ['h', '\u{4bb}', NONE], ['i', '\u{456}', NONE], ['j', '\u{458}', '\u{3f3}'],
-    ['l', '\u{4cf}', NONE], ['o', '\u{43e}', '\u{3bf}'], ['p', '\u{440}', '\u{3c1}'],
-    ['q', '\u{51b}', NONE], ['s', '\u{455}', NONE], ['v', '\u{475}', '\u{3bd}'],
-    ['w', '\u{51d}', NONE], ['x', '\u{445}', NONE], ['y', '\u{443}', NONE],
-    [NONE, '\u{413}', '\u{393}'], [NONE, '\u{41f}', '\u{3a0}'], [NONE, '\u{424}', '\u{3a6}'],
+    ['N', NO_HOMOGLYPH, '\u{39d}'], ['O', '\u{41e}', '\u{39f}'], ['P', '\u{420}', '\u{3a1}'],
+    ['Q', '\u{51a}', NO_HOMOGLYPH], ['S', '\u{405}', NO_HOMOGLYPH], ['T', '\u{422}', '\u{3a4}'],
+    ['V', '\u{474}', NO_HOMOGLYPH], ['W', '\u{51c}', NO_HOMOGLYPH], ['X', '\u{425}', '\u{3a7}'],
+    ['Y', '\u{423}', '\u{3a5}'], ['Z', NO_HOMOGLYPH, '\u{396}'], ['a', '\u{430}', NO_HOMOGLYPH],
+    ['c', '\u{441}', '\u{3f2}'], ['d', '\u{501}', NO_HOMOGLYPH], ['e', '\u{435}', NO_HOMOGLYPH],
+    ['h', '\u{4bb}', NO_HOMOGLYPH], ['i', '\u{456}', NO_HOMOGLYPH], ['j', '\u{458}', '\u{3f3}'],
+    ['l', '\u{4cf}', NO_HOMOGLYPH], ['o', '\u{43e}', '\u{3bf}'], ['p', '\u{440}', '\u{3c1}'],
+    ['q', '\u{51b}', NO_HOMOGLYPH], ['s', '\u{455}', NO_HOMOGLYPH], ['v', '\u{475}', '\u{3bd}'],
+    ['w', '\u{51d}', NO_HOMOGLYPH], ['x', '\u{445}', NO_HOMOGLYPH], ['y', '\u{443}', NO_HOMOGLYPH],
+    [NO_HOMOGLYPH, '\u{413}', '\u{393}'], [NO_HOMOGLYPH, '\u{41f}', '\u{3a0}'], [NO_HOMOGLYPH, '\u{424}', '\u{3a6}'],
 ];
 
 /// Rewrites each word in the first of Latin, Cyrillic and Greek that has a homoglyph for all of its letters. If the
@@ -99,5 +99,5 @@ fn written_in(script: usize, letter: char) -> Option<char> {
         '\u{4ae}' => 'Y',
         other => other,
     };
-    SHAPES.iter().find(|shape| shape.contains(&letter))?.get(script).copied().filter(|alike| *alike != NONE)
+    HOMOGLYPHS.iter().find(|shape| shape.contains(&letter))?.get(script).copied().filter(|alike| *alike != NO_HOMOGLYPH)
 }

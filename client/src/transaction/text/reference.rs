@@ -6,7 +6,7 @@ use ledger::note::{REFERENCE_BYTES_MAX, ShortTextSyntax};
 use super::{doubtful_character, look_alike, plain_text};
 
 /// The maximum input length before normalisation, in bytes. Normalisation can shrink a four-byte character to one byte.
-const WRITTEN_BYTES_MAX: usize = 4 * REFERENCE_BYTES_MAX;
+const INPUT_BYTES_MAX: usize = 4 * REFERENCE_BYTES_MAX;
 
 /// The forms of a user-supplied reference: the normalised form for new settlements, and the earlier forms under which
 /// it may already have settled.
@@ -41,7 +41,7 @@ impl std::str::FromStr for ReferenceForms {
     /// Parses a reference. Fails only if no form of the text can exist on the ledger.
     fn from_str(text: &str) -> Result<Self, ReferenceFault> {
         let written = match text.parse::<SettlementReference>() {
-            Err(ShortTextSyntax::TooLong { bytes: ..=WRITTEN_BYTES_MAX, .. }) if !text.is_ascii() => None,
+            Err(ShortTextSyntax::TooLong { bytes: ..=INPUT_BYTES_MAX, .. }) if !text.is_ascii() => None,
             written => Some(written?),
         };
         let plain = match (plain_text(text), written.clone()) {

@@ -23,7 +23,7 @@ use crate::connection::client::{Client, Numbered};
 use crate::verification::trust::Trust;
 
 /// The number of batches in a segment that comes from the nodes.
-const LIVE_SEGMENT_BATCHES: u64 = 4_096;
+const NODE_SEGMENT_BATCHES: u64 = 4_096;
 /// The maximum number of problems that an audit reports. An audit with this many has failed anyway.
 const PROBLEMS_MAX: usize = 100;
 
@@ -177,7 +177,7 @@ impl<'a> ArchiveAudit<'a> {
             progress.changes.extend(record.change.is_some().then(|| record.clone()));
         };
         if archived.is_empty() {
-            reader.replay_up_to(self.last_batch.min(first + LIVE_SEGMENT_BATCHES), replay, &mut accepted).await?;
+            reader.replay_up_to(self.last_batch.min(first + NODE_SEGMENT_BATCHES), replay, &mut accepted).await?;
         } else {
             reader.replay_archived(&archived, replay, &mut accepted)?;
         }

@@ -5,7 +5,7 @@
 
 use checker::collect::TestimonyFault;
 use checker::frontier::Standing;
-use checker::signatures::{Screened, screen};
+use checker::signatures::{PrecheckedBatch, screen};
 use checker::{Counterexample, Finding, Replay};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -16,7 +16,7 @@ use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
 
-use super::{AuditFault, NodeLie, Replayed, Undo, replay_screened};
+use super::{AuditFault, NodeLie, Replayed, RollbackMode, replay_screened};
 use crate::connection::client::{Client, SecondOpinion, ServedBatch, Witnesses};
 
 /// The size limit for a group of consecutive batches whose signatures are verified together.
@@ -163,7 +163,7 @@ impl<'a> EvidenceReader<'a> {
         };
         for group in records.split_inclusive(ends_group) {
             for (record, screened) in group.iter().zip(screen(group)) {
-                accepted(record, self.replay(record, screened, replay, Undo::Never)?);
+                accepted(record, self.replay(record, screened, replay, RollbackMode::Never)?);
             }
         }
         Ok(())
@@ -216,7 +216,12 @@ impl<'a> EvidenceReader<'a> {
             let mut refuted = Vec::new();
             if opinion != SecondOpinion::Differs {
                 let is_last_word = opinion == SecondOpinion::Same || self.client.endpoints() == 1;
-                match self.replay(record, screened, replay, if is_last_word { Undo::Never } else { Undo::OnFault }) {
+                match self.replay(
+                    record,
+                    screened,
+                    replay,
+                    if is_last_word { RollbackMode::Never } else { RollbackMode::OnFault },
+                ) {
                     Ok(replayed) => {
                         accepted(record, replayed);
                         continue;
@@ -236,9 +241,9 @@ impl<'a> EvidenceReader<'a> {
     fn replay(
         &mut self,
         record: &BatchRecord,
-        screened: Result<Screened, TestimonyFault>,
+        screened: Result<PrecheckedBatch, TestimonyFault>,
         replay: &mut Replay,
-        undo: Undo,
+        undo: RollbackMode,
     ) -> Result<Replayed, AuditFault> {
         let signatures = screened.as_ref().map_or(0, |screened| screened.verified().unwrap_or_default());
         let (replayed, client_ordered) = replay_screened(record, screened, replay, undo)?;
@@ -263,7 +268,7 @@ impl<'a> EvidenceReader<'a> {
                 continue;
             }
             for screened in screen([&version.record]) {
-                match self.replay(&version.record, screened, replay, Undo::OnFault) {
+                match self.replay(&version.record, screened, replay, RollbackMode::OnFault) {
                     Ok(replayed) => {
                         self.name_liars(version, &versions, &refuted);
                         return Ok((version.record.clone(), replayed));

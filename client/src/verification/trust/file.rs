@@ -16,7 +16,7 @@ use crate::connection::client::Client;
 /// The maximum number of update attempts. An attempt is repeated only if another process updated the file first.
 const ATTEMPTS_MAX: u32 = 20;
 /// The permissions of a new trust file, before the umask. The file contains no secrets.
-const MODE: u32 = 0o666;
+const FILE_MODE: u32 = 0o666;
 
 /// A [`Trust`] that is backed by a file. If the file is read-only, updates are held only in memory.
 #[derive(Debug, Clone)]
@@ -50,7 +50,7 @@ impl TrustFile {
             [] => Ok(text.into_bytes()),
             _ => Err(io::Error::other("it already exists: run `seriatim trust update` to update it")),
         };
-        seams::files::edit(&path, MODE, fill).map_err(|why| fault(&path, why))?;
+        seams::files::edit(&path, FILE_MODE, fill).map_err(|why| fault(&path, why))?;
         Ok(Self { path, stored: trust.clone(), trust })
     }
 
@@ -137,7 +137,7 @@ impl TrustFile {
         let is_protected = std::fs::metadata(&self.path).is_ok_and(|found| found.permissions().readonly());
         if changed != self.stored && !is_protected {
             let path = self.path.clone();
-            let written = seams::files::edit(&path, MODE, |_bytes| {
+            let written = seams::files::edit(&path, FILE_MODE, |_bytes| {
                 read(&path).and_then(|found| self.adopt(found)).map_err(io::Error::other)?;
                 changed = self.trust.clone();
                 result = change(&mut changed);

@@ -4,21 +4,21 @@
 use ledger::governance::{GovernedChange, Quorum, SignedChange};
 use ledger::{Hash, Head};
 
-use super::history::Restore;
+use super::history::ApprovedRestore;
 use super::keys::{LedgerExtent, RetiredKeys};
-use super::{Fingerprint, FollowedChanges, LedgerKeys, Trust, TrustFault};
+use super::{AppliedChanges, Fingerprint, LedgerKeys, Trust, TrustFault};
 
 /// A verified sequence of changes, each signed by the governors that the previous change appointed. The chain does not
 /// authenticate its first governors.
 #[derive(Debug)]
 pub(super) struct ChangeChain {
     changes: Vec<SignedChange>,
-    followed: FollowedChanges,
+    followed: AppliedChanges,
 }
 
 /// The ledger's keys as reported by a node, before they are compared with the trusted keys.
 #[derive(Debug)]
-pub(super) enum KeysClaim {
+pub(super) enum ReportedKeys {
     /// The ledger has no governors, and uses these keys.
     Ungoverned(LedgerKeys),
     /// The node's latest governor-signed change has already been applied.
@@ -29,7 +29,7 @@ pub(super) enum KeysClaim {
 
 /// Governor-approved restores and retention periods, which can explain why no consistency proof connects two heads.
 #[derive(Debug, Default)]
-pub(super) struct Explanations {
+pub(super) struct ApprovedDiscontinuities {
     /// The earliest head to which the ledger was restored.
     pub(super) restored: Option<Head>,
     /// The shortest history retention period that was in force, in milliseconds.
@@ -60,7 +60,7 @@ impl ChangeChain {
             previous = Some(change);
         }
         let last = previous.ok_or_else(|| TrustFault::FalseAnswer("it withholds the governors' changes".to_owned()))?;
-        let followed = FollowedChanges {
+        let followed = AppliedChanges {
             hashes: changes.iter().map(|signed| signed.change.hash()).collect(),
             prepared_at: last.prepared_at,
             epoch: last.epoch.saturating_add(1),
@@ -86,7 +86,7 @@ fn admitted(change: &GovernedChange) -> u64 {
     change.after.voters.keys().filter(|node| !change.before.voters.contains_key(node)).map(|_| 1).sum()
 }
 
-impl FollowedChanges {
+impl AppliedChanges {
     /// Checks that exactly these changes lead to the epoch of a head.
     pub(super) fn check_epoch(&self, head: &Head) -> Result<(), TrustFault> {
         let why = if head.epoch < self.epoch {
@@ -105,28 +105,30 @@ impl Trust {
     /// the `accepted` fingerprint.
     pub(super) fn follow(
         &mut self,
-        claim: &KeysClaim,
+        claim: &ReportedKeys,
         head: &Head,
         accepted: Option<Fingerprint>,
-    ) -> Result<Explanations, TrustFault> {
+    ) -> Result<ApprovedDiscontinuities, TrustFault> {
         let keep_history_ms = self.followed.as_ref().and_then(|followed| followed.keep_history_ms);
         let (keys, approved) = match (claim, &self.followed) {
-            (KeysClaim::Unchanged, _) => return Ok(Explanations { restored: None, keep_history_ms }),
-            (KeysClaim::Ungoverned(keys), None) if *keys == self.keys => return Ok(Explanations::default()),
-            (KeysClaim::Ungoverned(keys), None) => {
+            (ReportedKeys::Unchanged, _) => return Ok(ApprovedDiscontinuities { restored: None, keep_history_ms }),
+            (ReportedKeys::Ungoverned(keys), None) if *keys == self.keys => {
+                return Ok(ApprovedDiscontinuities::default());
+            }
+            (ReportedKeys::Ungoverned(keys), None) => {
                 (keys.clone(), Err("the ledger's keys have changed, and it has no governors to sign the change"))
             }
-            (KeysClaim::Ungoverned(keys), Some(_)) => {
+            (ReportedKeys::Ungoverned(keys), Some(_)) => {
                 let cause = "the nodes report that the ledger has no governors: either they are faulty, or the ledger \
                      was restored or re-created";
                 (keys.clone(), Err(cause))
             }
-            (KeysClaim::Changed(chain), None) => (
+            (ReportedKeys::Changed(chain), None) => (
                 chain.keys(),
                 Err("either the ledger has appointed its first governors, or it is a different ledger with the \
                      same name. No key that you trust has signed this change"),
             ),
-            (KeysClaim::Changed(chain), Some(followed)) => (chain.keys(), self.approved_part(followed, chain)),
+            (ReportedKeys::Changed(chain), Some(followed)) => (chain.keys(), self.approved_part(followed, chain)),
         };
         let found = keys.fingerprint(&self.cluster());
         let approved = match approved {
@@ -140,7 +142,7 @@ impl Trust {
         // ignore restore approvals that predate the newest head: they were not used, or the old cluster continued to
         // run
         let restores = changes.clone().filter(|change| change.prepared_at >= self.newest.head.log_time);
-        let explanations = Explanations {
+        let explanations = ApprovedDiscontinuities {
             restored: restores.filter_map(|change| Some(change.restored?.head)).min_by_key(|head| head.batch),
             keep_history_ms: changes.filter_map(|change| change.after.keep_history_ms).chain(keep_history_ms).min(),
         };
@@ -152,7 +154,7 @@ impl Trust {
     /// the reason why there is no such change.
     fn approved_part<'a>(
         &self,
-        followed: &FollowedChanges,
+        followed: &AppliedChanges,
         chain: &'a ChangeChain,
     ) -> Result<&'a [SignedChange], &'static str> {
         let common = followed.hashes.iter().zip(&chain.followed.hashes).take_while(|(ours, its)| ours == its).count();
@@ -187,11 +189,11 @@ impl Trust {
     }
 
     /// Applies the keys that a node reports at `head`, without checking who signed them.
-    pub(super) fn take(&mut self, claim: &KeysClaim, head: &Head) {
+    pub(super) fn take(&mut self, claim: &ReportedKeys, head: &Head) {
         let (keys, chain) = match claim {
-            KeysClaim::Unchanged => return,
-            KeysClaim::Ungoverned(keys) => (keys.clone(), None),
-            KeysClaim::Changed(chain) => (chain.keys(), Some(chain)),
+            ReportedKeys::Unchanged => return,
+            ReportedKeys::Ungoverned(keys) => (keys.clone(), None),
+            ReportedKeys::Changed(chain) => (chain.keys(), Some(chain)),
         };
         let changes = chain.map_or(&[][..], |chain| &chain.changes);
         let old = std::mem::replace(&mut self.keys, keys);
@@ -221,7 +223,11 @@ impl Trust {
             if let Some(kept) = change.restored.map(|point| point.head) {
                 let ended = retired.iter_mut().filter(|it| it.change.is_none() || it.last_epoch <= kept.epoch);
                 ended.for_each(|it| it.end_by(LedgerExtent::of(&kept)));
-                self.restores.push(Restore { batch: kept.batch, epoch: kept.epoch, approved_at: change.prepared_at });
+                self.restores.push(ApprovedRestore {
+                    batch: kept.batch,
+                    epoch: kept.epoch,
+                    approved_at: change.prepared_at,
+                });
             }
         }
         (self.retired, self.followed) = (retired, chain.map(|chain| chain.followed.clone()));

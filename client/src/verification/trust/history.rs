@@ -65,7 +65,7 @@ pub enum HeadComparison {
 
 /// A restore that governors have signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize)]
-pub(super) struct Restore {
+pub(super) struct ApprovedRestore {
     /// The last batch that survived the restore.
     pub(super) batch: u64,
     pub(super) epoch: u64,
@@ -167,7 +167,7 @@ impl Trust {
 
     pub(super) fn refuse_lost(&self, head: &Head) -> Result<(), TrustFault> {
         let newest = &self.newest.head;
-        let is_after = |restore: &Restore| {
+        let is_after = |restore: &ApprovedRestore| {
             // the governor's clock may be ahead of the ledger's
             let is_older = head.log_time < restore.approved_at.min(newest.log_time);
             head.batch > restore.batch && (head.epoch <= restore.epoch || is_older)

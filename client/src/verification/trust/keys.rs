@@ -11,9 +11,9 @@ use ledger::{ClusterId, Hash, Head, LogTime, Party, Sequence};
 
 /// The number of five-digit groups in a fingerprint, which gives 132 bits. A second preimage is infeasible, and even an
 /// operator who chooses both sets of keys needs 2^66 attempts to find a collision.
-const GROUPS: usize = 8;
+const FINGERPRINT_GROUPS: usize = 8;
 const GROUP_DIGITS: usize = 5;
-const GROUP_VALUES: u32 = 100_000;
+const GROUP_MODULUS: u32 = 100_000;
 
 /// A ledger's governor, node and prover keys, each with a signature threshold. The threshold of an empty set is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize)]
@@ -45,9 +45,9 @@ impl LedgerKeys {
     #[must_use]
     pub fn fingerprint(&self, cluster: &ClusterId) -> Fingerprint {
         let hash = tagged_hash(b"seriatim trust 1", &[cluster.as_bytes(), &canonical_bytes(self)]);
-        let mut groups = [0; GROUPS];
+        let mut groups = [0; FINGERPRINT_GROUPS];
         for (group, bytes) in groups.iter_mut().zip(hash.as_chunks().0) {
-            *group = u32::from_le_bytes(*bytes) % GROUP_VALUES;
+            *group = u32::from_le_bytes(*bytes) % GROUP_MODULUS;
         }
         Fingerprint(groups)
     }
@@ -145,7 +145,7 @@ impl LedgerExtent {
 /// A 40-digit digest of a ledger's name and its current governors, nodes and provers. It does not depend on heads or
 /// history, so all up-to-date participants have the same fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fingerprint([u32; GROUPS]);
+pub struct Fingerprint([u32; FINGERPRINT_GROUPS]);
 
 impl Fingerprint {
     /// The fingerprint of a ledger with these settings.
@@ -174,10 +174,10 @@ impl FromStr for Fingerprint {
         let separates = |sign: &char| sign.is_whitespace() || matches!(sign, '-' | '.' | '\u{2010}'..='\u{2015}');
         let digit = |sign: char| sign.to_digit(10).ok_or_else(|| FingerprintSyntax(format!("the character {sign:?}")));
         let digits = text.chars().filter(|sign| !separates(sign)).map(digit).collect::<Result<Vec<_>, _>>()?;
-        if digits.len() != GROUPS * GROUP_DIGITS {
+        if digits.len() != FINGERPRINT_GROUPS * GROUP_DIGITS {
             return Err(FingerprintSyntax(digits.len().to_string()));
         }
-        let mut groups = [0; GROUPS];
+        let mut groups = [0; FINGERPRINT_GROUPS];
         for (group, digits) in groups.iter_mut().zip(digits.chunks(GROUP_DIGITS)) {
             *group = digits.iter().fold(0, |number, digit| 10 * number + digit);
         }

@@ -13,7 +13,7 @@ use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::follow::{ChangeChain, Explanations, KeysClaim};
+use super::follow::{ApprovedDiscontinuities, ChangeChain, ReportedKeys};
 use super::history::contradict;
 use super::{Fingerprint, HeadConflict, HeadConflictKind, LedgerKeys, Trust, TrustFault};
 use crate::connection::client::Client;
@@ -23,15 +23,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The total time allowed for all requests to one node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the remaining nodes after the first valid response.
-const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
+const REMAINING_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of polls for a sufficiently signed head. A new head normally receives its signatures within one
 /// 200 ms round.
-const SIGNATURE_POLLS: u32 = 50;
-const SIGNATURE_PAUSE: Duration = Duration::from_millis(100);
+const SIGNATURE_POLLS_MAX: u32 = 50;
+const SIGNATURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of times that a node is queried again because the epoch changed during the query. A new ledger
 /// starts one epoch per protocol version.
-const CHANGES_MEANWHILE_MAX: u32 = 10;
-const CHANGING: &str = "the ledger's settings are changing";
+const EPOCH_CHANGE_RETRIES_MAX: u32 = 10;
+const SETTINGS_CHANGING_MESSAGE: &str = "the ledger's settings are changing";
 
 /// The changes that a user explicitly accepts although no trusted governor has signed them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,14 +82,14 @@ pub struct TrustUpdate {
 
 /// The result of checking whether the ledger's history contains a head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Connection {
+enum HeadConsistency {
     Proved,
     Pruned,
-    Broken(HeadConflictKind),
+    Conflict(HeadConflictKind),
 }
 
 /// The trust state that results from one node's responses, with an accompanying value such as the update summary.
-type Candidate<T> = Result<(Trust, T), TrustFault>;
+type NodeResult<T> = Result<(Trust, T), TrustFault>;
 
 impl Trust {
     /// Creates a trust state from the keys that the nodes report. If `expected` is given, the ledger must have that
@@ -104,7 +104,7 @@ impl Trust {
         Ok(trust)
     }
 
-    async fn fetch_at(node: Client, expected: Option<Fingerprint>) -> Candidate<()> {
+    async fn fetch_at(node: Client, expected: Option<Fingerprint>) -> NodeResult<()> {
         let (cluster, (claim, head)) = (node.fetch_cluster().await?, claim_of(&node, None).await?);
         if (head.cluster, head.group) != (cluster.identity.cluster, cluster.identity.group) {
             return Err(TrustFault::FalseAnswer(
@@ -124,7 +124,7 @@ impl Trust {
         };
         trust.take(&claim, &head);
         let found = trust.fingerprint();
-        let has_had = |expected| matches!(&claim, KeysClaim::Changed(chain) if chain.passes(expected));
+        let has_had = |expected| matches!(&claim, ReportedKeys::Changed(chain) if chain.passes(expected));
         if let Some(expected) = expected.filter(|expected| *expected != found && !has_had(*expected)) {
             return Err(TrustFault::OtherFingerprint { found, expected });
         }
@@ -158,7 +158,7 @@ impl Trust {
         }
     }
 
-    async fn update_at(&self, node: Client, acceptance: Acceptance) -> Candidate<TrustUpdate> {
+    async fn update_at(&self, node: Client, acceptance: Acceptance) -> NodeResult<TrustUpdate> {
         let (claim, head) = claim_of(&node, Some(self)).await?;
         let mut next = self.clone();
         let mut warnings = Vec::new();
@@ -168,7 +168,7 @@ impl Trust {
                 match next.signed_head(&node, &head).await {
                     Ok(found) => {
                         warnings.push(unapproved.to_string());
-                        (Explanations::default(), found)
+                        (ApprovedDiscontinuities::default(), found)
                     }
                     Err(TrustFault::Problem(problem)) => return Err(problem.into()),
                     Err(_) => return Err(unapproved),
@@ -204,11 +204,11 @@ impl Trust {
     async fn signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
         let mut last =
             TrustFault::TooFewNodes { batch: claimed.batch, found: 0, required: self.keys.nodes.required.into() };
-        for _ in 0..SIGNATURE_POLLS {
+        for _ in 0..SIGNATURE_POLLS_MAX {
             let signed = node.head(Consistency::Local).await?;
             self.check_ledger(&signed.head)?;
             if signed.head.epoch > claimed.epoch {
-                return Err(Problem::new(ProblemKind::StaleRead, CHANGING).into());
+                return Err(Problem::new(ProblemKind::StaleRead, SETTINGS_CHANGING_MESSAGE).into());
             }
             if signed.head.batch >= claimed.batch {
                 match self.with_counted_signatures(&signed) {
@@ -216,7 +216,7 @@ impl Trust {
                     Err(fault) => last = fault,
                 }
             }
-            sleep(SIGNATURE_PAUSE).await;
+            sleep(SIGNATURE_POLL_INTERVAL).await;
         }
         Err(last)
     }
@@ -226,7 +226,7 @@ impl Trust {
         &mut self,
         node: &Client,
         found: &SignedHead,
-        explanations: &Explanations,
+        explanations: &ApprovedDiscontinuities,
         acceptance: Acceptance,
     ) -> Result<Continuity, TrustFault> {
         let known = self.newest.clone();
@@ -235,19 +235,19 @@ impl Trust {
         let may_be_pruned = explanations.keep_history_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
         let conflict = |kind, known| HeadConflict { kind, known, found: found.clone() };
         let continuity = match (connect(node, restored.as_ref().unwrap_or(&known.head), &found.head).await?, restored) {
-            (Connection::Proved | Connection::Pruned, Some(kept)) => {
+            (HeadConsistency::Proved | HeadConsistency::Pruned, Some(kept)) => {
                 self.past_conflicts.push(conflict(HeadConflictKind::Rollback, known));
                 Continuity::Restored(kept.batch)
             }
-            (Connection::Proved, None) => Continuity::Proved,
-            (Connection::Pruned, None) if may_be_pruned => Continuity::Pruned,
-            (Connection::Pruned, None) if acceptance.history => Continuity::Accepted,
-            (Connection::Pruned, None) => return Err(TrustFault::Pruned { batch: known.head.batch }),
-            (Connection::Broken(kind), _) if acceptance.history => {
+            (HeadConsistency::Proved, None) => Continuity::Proved,
+            (HeadConsistency::Pruned, None) if may_be_pruned => Continuity::Pruned,
+            (HeadConsistency::Pruned, None) if acceptance.history => Continuity::Accepted,
+            (HeadConsistency::Pruned, None) => return Err(TrustFault::Pruned { batch: known.head.batch }),
+            (HeadConsistency::Conflict(kind), _) if acceptance.history => {
                 self.past_conflicts.push(conflict(kind, known));
                 Continuity::Accepted
             }
-            (Connection::Broken(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
+            (HeadConsistency::Conflict(kind), _) => return Err(TrustFault::Conflict(Box::new(conflict(kind, known)))),
         };
         // a rollback is detected again by every update, but a fork is not, so a recorded fork must be resolved
         // explicitly
@@ -258,7 +258,7 @@ impl Trust {
                 return Err(TrustFault::Conflict(Box::new(fork)));
             }
             // record the abandoned head as the conflict's `known` head
-            let is_kept = connect(node, &fork.known.head, &found.head).await? == Connection::Proved;
+            let is_kept = connect(node, &fork.known.head, &found.head).await? == HeadConsistency::Proved;
             self.past_conflicts.push(if is_kept {
                 HeadConflict { known: fork.found, found: fork.known, ..fork }
             } else {
@@ -282,9 +282,9 @@ impl Trust {
         let connections: Vec<_> = asked.collect().await;
         for (known, connection) in waiting.iter().zip(connections) {
             match connection? {
-                Connection::Proved => update.compared += 1,
-                Connection::Pruned => update.pruned.push(known.head),
-                Connection::Broken(kind) => {
+                HeadConsistency::Proved => update.compared += 1,
+                HeadConsistency::Pruned => update.pruned.push(known.head),
+                HeadConsistency::Conflict(kind) => {
                     if self.refuse_lost(&known.head).is_ok() {
                         let conflict = HeadConflict { kind, known: known.clone(), found: newest.clone() };
                         if !acceptance.history && !self.may_be_lost(&known.head) {
@@ -308,12 +308,12 @@ impl Trust {
     pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
         self.check_ledger(head)?;
         let connection = connect_logs(client, head, &self.newest.head).await?;
-        Ok((connection != Connection::Pruned).then_some(connection == Connection::Proved))
+        Ok((connection != HeadConsistency::Pruned).then_some(connection == HeadConsistency::Proved))
     }
 }
 
 /// Fetches the keys that a node reports, and the head at which it reports them.
-async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, Head), TrustFault> {
+async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
     let known = trust.map_or(&[][..], Trust::change_hashes);
     let first = u64::try_from(known.len()).unwrap_or(u64::MAX);
     let (mut status, mut changes) = match node.signed_changes(first, Consistency::Linearizable).await {
@@ -325,20 +325,20 @@ async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, He
         return Err(TrustFault::AwaitsGovernors);
     }
     if !status.settings.has_governors() {
-        return Ok((KeysClaim::Ungoverned(LedgerKeys::of(&status.settings)), status.head));
+        return Ok((ReportedKeys::Ungoverned(LedgerKeys::of(&status.settings)), status.head));
     }
     if matches!(changes.as_slice(), [last] if known.last() == Some(&last.change.hash())) {
-        return Ok((KeysClaim::Unchanged, status.head));
+        return Ok((ReportedKeys::Unchanged, status.head));
     }
     if first > 1 {
         (status, changes) = node.signed_changes(1, Consistency::Linearizable).await?;
         trust.map_or(Ok(()), |trust| trust.check_ledger(&status.head))?;
     }
-    Ok((KeysClaim::Changed(ChangeChain::verify(changes, &status.head)?), status.head))
+    Ok((ReportedKeys::Changed(ChangeChain::verify(changes, &status.head)?), status.head))
 }
 
 /// Fetches the keys from a node whose binary predates protocol 8, and therefore does not support governors.
-async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<(KeysClaim, Head), TrustFault> {
+async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
     let head = node.head(Consistency::Linearizable).await?.head;
     trust.map_or(Ok(()), |trust| trust.check_ledger(&head))?;
     let provers = match node.proof_status(Consistency::Local).await {
@@ -348,39 +348,39 @@ async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<
     };
     let members = node.fetch_cluster().await?.members;
     let voters = members.iter().filter(|member| member.voter).filter_map(|member| member.key);
-    Ok((KeysClaim::Ungoverned(LedgerKeys::new(Quorum::default(), voters, provers)), head))
+    Ok((ReportedKeys::Ungoverned(LedgerKeys::new(Quorum::default(), voters, provers)), head))
 }
 
 /// Checks whether the history that ends at `newest` contains the head `known`.
-async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
+async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
     if contradict(known, newest) {
-        return Ok(Connection::Broken(HeadConflictKind::Fork));
+        return Ok(HeadConsistency::Conflict(HeadConflictKind::Fork));
     }
     if known.batch > newest.batch {
-        return Ok(Connection::Broken(HeadConflictKind::Rollback));
+        return Ok(HeadConsistency::Conflict(HeadConflictKind::Rollback));
     }
     connect_logs(node, known, newest).await
 }
 
 /// Checks whether the log of `known` is a prefix of the log of `newest`, ignoring the heads' other fields.
-async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Connection, TrustFault> {
+async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
     if known.size > newest.size {
-        return Ok(Connection::Broken(HeadConflictKind::Rollback));
+        return Ok(HeadConsistency::Conflict(HeadConflictKind::Rollback));
     }
     if known.size == newest.size && known.log_root != newest.log_root {
-        return Ok(Connection::Broken(HeadConflictKind::Fork));
+        return Ok(HeadConsistency::Conflict(HeadConflictKind::Fork));
     }
     if known.size == newest.size || known.size.get() == 0 {
-        return Ok(Connection::Proved);
+        return Ok(HeadConsistency::Proved);
     }
     let proof = match node.consistency(known.size, newest.size).await {
-        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(Connection::Pruned),
+        Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(HeadConsistency::Pruned),
         answer => answer?,
     };
     // a valid proof with a different old root shows that the newest log has a different prefix
     match verify_consistency(known.size.get(), &proof.old_root, newest.size.get(), &newest.log_root, &proof.hashes) {
-        Ok(()) if proof.old_root == known.log_root => Ok(Connection::Proved),
-        Ok(()) => Ok(Connection::Broken(HeadConflictKind::Fork)),
+        Ok(()) if proof.old_root == known.log_root => Ok(HeadConsistency::Proved),
+        Ok(()) => Ok(HeadConsistency::Conflict(HeadConflictKind::Fork)),
         Err(fault) => Err(TrustFault::FalseAnswer(format!(
             "its proof does not connect the heads of batches {} and {} ({fault})",
             known.batch, newest.batch
@@ -392,7 +392,7 @@ async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Conn
 /// other nodes.
 async fn best_of<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<(Trust, T, Vec<String>), TrustFault>
 where
-    F: Future<Output = Candidate<T>>,
+    F: Future<Output = NodeResult<T>>,
 {
     let (mut good, mut faults) = (Vec::new(), Vec::new());
     let mut silent: Vec<String> = client.each(CALL_TIMEOUT).iter().map(Client::endpoint_name).collect();
@@ -408,7 +408,7 @@ where
     }
     faults.sort_by_key(|(_, fault)| weight(fault));
     good.sort_by_key(|(_, trust, _)| (trust.newest.head.epoch, trust.newest.head.batch));
-    let is_fork = faults.last().is_some_and(|(_, fault)| weight(fault) == FORK_WEIGHT);
+    let is_fork = faults.last().is_some_and(|(_, fault)| weight(fault) == FORK_SEVERITY);
     let Some((name, trust, found)) = good.pop().filter(|_| !is_fork) else {
         let unanswered = || Problem::new(ProblemKind::Timeout, "no node responded in time").into();
         return Err(faults.pop().map_or_else(unanswered, |(_, fault)| fault));
@@ -448,11 +448,11 @@ async fn with_heads_of(
     let others: Vec<_> = others.filter(|other| trust.refuse_lost(&other.head).is_ok()).collect();
     for other in others {
         match connect(client, &other.head, &trust.newest.head).await {
-            Ok(Connection::Proved) => {}
-            Ok(Connection::Broken(kind)) => {
+            Ok(HeadConsistency::Proved) => {}
+            Ok(HeadConsistency::Conflict(kind)) => {
                 return Err(TrustFault::Conflict(Box::new(HeadConflict { kind, known: other, found: trust.newest })));
             }
-            Ok(Connection::Pruned) | Err(_) => trust.keep_uncompared(other),
+            Ok(HeadConsistency::Pruned) | Err(_) => trust.keep_uncompared(other),
         }
     }
     Ok(trust)
@@ -472,20 +472,20 @@ fn warning(name: Option<&str>, fault: &TrustFault) -> String {
     name.map_or_else(|| what.clone(), |name| format!("{name}, unlike other nodes: {what}"))
 }
 
-const FORK_WEIGHT: u8 = 4;
+const FORK_SEVERITY: u8 = 4;
 
 /// Ranks a fault by severity. If several nodes fail, the most severe fault is reported.
 fn weight(fault: &TrustFault) -> u8 {
     if let TrustFault::Conflict(conflict) = fault {
-        return if conflict.kind == HeadConflictKind::Fork { FORK_WEIGHT } else { 3 };
+        return if conflict.kind == HeadConflictKind::Fork { FORK_SEVERITY } else { 3 };
     }
     u8::from(!matches!(fault, TrustFault::Problem(_))) + u8::from(!fault.is_temporary())
 }
 
 /// Runs `query` against every reachable node, and returns each node's name and result.
-async fn answers<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<Vec<(String, Candidate<T>)>, Problem>
+async fn answers<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<Vec<(String, NodeResult<T>)>, Problem>
 where
-    F: Future<Output = Candidate<T>>,
+    F: Future<Output = NodeResult<T>>,
 {
     // wait for at least one reachable node, with the client's normal deadline
     client.fetch_cluster().await?;
@@ -493,8 +493,8 @@ where
     let ask = &ask;
     let ask_while_changing = |(node, _): (Client, _)| async move {
         let mut answer = ask(node.clone()).await;
-        for _ in 0..CHANGES_MEANWHILE_MAX {
-            if !matches!(&answer, Err(TrustFault::Problem(problem)) if problem.message == CHANGING) {
+        for _ in 0..EPOCH_CHANGE_RETRIES_MAX {
+            if !matches!(&answer, Err(TrustFault::Problem(problem)) if problem.message == SETTINGS_CHANGING_MESSAGE) {
                 break;
             }
             answer = ask(node.clone()).await;
@@ -505,7 +505,7 @@ where
     let (mut answers, mut deadline) = (Vec::new(), Instant::now() + NODE_TIMEOUT);
     while let Ok(Some((name, answer))) = timeout_at(deadline, asked.next()).await {
         if answer.is_ok() {
-            deadline = deadline.min(Instant::now() + OTHERS_TIMEOUT);
+            deadline = deadline.min(Instant::now() + REMAINING_NODES_TIMEOUT);
         }
         answers.push((name, answer));
     }

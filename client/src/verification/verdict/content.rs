@@ -12,22 +12,22 @@ use super::InvalidFile;
 use crate::transaction::text::quoted_text;
 
 /// The fields of a file's JSON object that have not been checked yet.
-pub(super) type Members = Map<String, Value>;
+pub(super) type JsonFields = Map<String, Value>;
 
-const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
+const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Decodes the value in a file. For a JSON file, also returns the fields other than `canonical`.
-pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T, Members), InvalidFile> {
+pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T, JsonFields), InvalidFile> {
     let as_bytes = match decoded(content, what) {
-        Ok(value) => return Ok((value, Members::new())),
+        Ok(value) => return Ok((value, JsonFields::new())),
         Err(fault) => fault,
     };
     let Some(text) = text_of(content) else { return Err(as_bytes) };
     let unreadable = |why: &dyn fmt::Display| InvalidFile::Unreadable(format!("the file contains no {what}: {why}"));
-    if text.trim_start_matches(BLANKS).starts_with('{') {
-        let Unambiguous(value) =
+    if text.trim_start_matches(WHITESPACE).starts_with('{') {
+        let UniqueKeyJson(value) =
             serde_json::from_str(&text).map_err(|fault| unreadable(&format!("its JSON is not valid: {fault}")))?;
-        let mut members = if let Value::Object(members) = value { members } else { Members::new() };
+        let mut members = if let Value::Object(members) = value { members } else { JsonFields::new() };
         let hint = match (members.contains_key("attestations"), members.contains_key("detail")) {
             (true, _) => "it is a list of attestations. Save one of them, as with `jq '.attestations[0]'`",
             (_, true) => "it is an error response from a server. Read the error, and download the file again",
@@ -36,9 +36,9 @@ pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T
         let value = take(&mut members, "canonical", what)?.ok_or_else(|| unreadable(&hint))?;
         return Ok((value, members));
     }
-    match hex::decode(text.replace(BLANKS, "")) {
+    match hex::decode(text.replace(WHITESPACE, "")) {
         Ok(bytes) if bytes.is_empty() => Err(unreadable(&"it is empty")),
-        Ok(bytes) => Ok((decoded(&bytes, what)?, Members::new())),
+        Ok(bytes) => Ok((decoded(&bytes, what)?, JsonFields::new())),
         Err(_) if text.contains('\0') => {
             Err(unreadable(&"it is corrupt, or is UTF-16 without a byte order mark. Save it as UTF-8"))
         }
@@ -48,7 +48,7 @@ pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T
 
 /// Removes a JSON field that holds canonical bytes in hexadecimal, and decodes it.
 pub(super) fn take<T: BorshDeserialize>(
-    members: &mut Members,
+    members: &mut JsonFields,
     name: &str,
     what: &str,
 ) -> Result<Option<T>, InvalidFile> {
@@ -84,15 +84,15 @@ fn text_of(content: &[u8]) -> Option<String> {
 }
 
 /// A JSON value without duplicate keys. Duplicates are refused because parsers disagree on which value applies.
-struct Unambiguous(Value);
+struct UniqueKeyJson(Value);
 
-impl<'de> Deserialize<'de> for Unambiguous {
+impl<'de> Deserialize<'de> for UniqueKeyJson {
     fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
-        reader.deserialize_any(UnambiguousVisitor).map(Self)
+        reader.deserialize_any(UniqueKeyVisitor).map(Self)
     }
 }
 
-struct UnambiguousVisitor;
+struct UniqueKeyVisitor;
 
 macro_rules! scalars {
     ($($method:ident: $type:ty,)+) => {$(
@@ -102,7 +102,7 @@ macro_rules! scalars {
     )+};
 }
 
-impl<'de> Visitor<'de> for UnambiguousVisitor {
+impl<'de> Visitor<'de> for UniqueKeyVisitor {
     type Value = Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -117,15 +117,15 @@ impl<'de> Visitor<'de> for UnambiguousVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
-        while let Some(Unambiguous(item)) = array.next_element()? {
+        while let Some(UniqueKeyJson(item)) = array.next_element()? {
             items.push(item);
         }
         Ok(items.into())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Value, A::Error> {
-        let mut members = Members::new();
-        while let Some((name, Unambiguous(value))) = object.next_entry::<String, _>()? {
+        let mut members = JsonFields::new();
+        while let Some((name, UniqueKeyJson(value))) = object.next_entry::<String, _>()? {
             if members.contains_key(&name) {
                 return Err(A::Error::custom(format!("the field {} appears twice", quoted_text(&name))));
             }

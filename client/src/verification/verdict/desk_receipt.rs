@@ -39,8 +39,14 @@ pub(super) fn check(
     let mut fault = None;
     for (place, found) in file.settlements.iter().enumerate().filter(|(_, it)| is_claimed(it)) {
         let settlement = with_proposals(found, last, &earlier)?;
-        let mut claims =
-            Claims { file, last, settlement: &settlement, earlier: &earlier, book, notes: Notes::default() };
+        let mut claims = ClaimChecker {
+            file,
+            last,
+            settlement: &settlement,
+            earlier: &earlier,
+            book,
+            notes: UnverifiedClaims::default(),
+        };
         match claims.check(claimed) {
             Ok(()) => {
                 let (caveats, unchecked) = (claims.notes.caveats.clone(), claims.notes.into_sentences());
@@ -114,7 +120,7 @@ fn with_proposals(
 
 /// The desk's claims that the signed data does not confirm.
 #[derive(Default)]
-struct Notes {
+struct UnverifiedClaims {
     /// The desk's names for parties, where the local address book does not have those names.
     names: BTreeMap<String, Party>,
     members: Vec<String>,
@@ -122,7 +128,7 @@ struct Notes {
     caveats: Vec<String>,
 }
 
-impl Notes {
+impl UnverifiedClaims {
     fn add(&mut self, what: impl Into<String>) {
         let what = what.into();
         if !self.members.contains(&what) {
@@ -141,16 +147,16 @@ impl Notes {
     }
 }
 
-struct Claims<'a> {
+struct ClaimChecker<'a> {
     file: &'a VerifiedFile,
     last: &'a VerifiedTransaction,
     settlement: &'a ProvedSettlement,
     earlier: &'a [Vec<SettlementEvent>],
     book: &'a AddressBook,
-    notes: Notes,
+    notes: UnverifiedClaims,
 }
 
-impl Claims<'_> {
+impl ClaimChecker<'_> {
     fn check(&mut self, claimed: &Value) -> Result<(), InvalidFile> {
         // check the legs first, because they map the desk's names to parties
         if let Some(legs) = claimed.get("legs") {

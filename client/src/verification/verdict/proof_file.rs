@@ -11,7 +11,7 @@ use super::settlement::id_of;
 use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, content, readable};
 use crate::verification::proof::{InvalidProof, SettlementProof, TransactionProof, TrustedPolicies};
 
-const CHECK_WITH: &str = "seriatim verify proof";
+const VERIFY_COMMAND: &str = "seriatim verify proof";
 
 /// Reads and verifies a proof, as `seriatim verify proof` does.
 ///
@@ -74,7 +74,7 @@ impl ProofFile {
             return Err(InvalidFile::Unreadable(why.to_owned()));
         }
         let policies = policies.unwrap_or_default();
-        readable::compare("", &members.into(), &json!({ "check_with": CHECK_WITH }))?;
+        readable::compare("", &members.into(), &json!({ "check_with": VERIFY_COMMAND }))?;
         match (version, subject, descriptions) {
             (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new(), policies }),
             (Some(_), Some(_), Some(descriptions)) => Ok(Self { transactions, subject, descriptions, policies }),
@@ -89,7 +89,7 @@ impl ProofFile {
     #[must_use]
     pub fn to_json(&self) -> String {
         let canonical = canonical_bytes(&SettlementProof::V1(self.transactions.clone()));
-        let mut file = json!({ "check_with": CHECK_WITH, "canonical": hex::encode(canonical) });
+        let mut file = json!({ "check_with": VERIFY_COMMAND, "canonical": hex::encode(canonical) });
         if let Some(subject) = self.subject {
             file["version"] = Value::from(2);
             file["subject"] = subject.to_string().into();

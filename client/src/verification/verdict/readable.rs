@@ -15,7 +15,7 @@ use crate::transaction::text::visible_text;
 /// receipts contain these wordings, and must remain valid.
 const EARLIER_WORDINGS: &str = include_str!("earlier_wordings.txt");
 /// The maximum number of characters of a value in an error message, which is enough for an asset with its issuer.
-const SHOWN_MAX: usize = 150;
+const DISPLAYED_CHARS_MAX: usize = 150;
 
 /// Checks recursively that every field of `claimed` has the same value in `signed`.
 pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(), InvalidFile> {
@@ -62,7 +62,7 @@ pub(super) fn unknown(path: &str) -> InvalidFile {
 }
 
 pub(super) fn cut(text: &str) -> String {
-    let shown: String = text.chars().take(SHOWN_MAX).collect();
+    let shown: String = text.chars().take(DISPLAYED_CHARS_MAX).collect();
     format!("{}{}", visible_text(&shown), if shown.len() < text.len() { "…" } else { "" })
 }
 

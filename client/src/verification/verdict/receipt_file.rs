@@ -7,7 +7,7 @@ use ledger::description::SignedDescription;
 use ledger::policy::SignedPolicyStatement;
 use serde_json::Value;
 
-use super::content::{self, Members};
+use super::content::{self, JsonFields};
 use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, desk_receipt, readable};
 use crate::transaction::address_book::AddressBook;
 use crate::verification::proof::{TrustedPolicies, checked_receipt, checked_transaction};
@@ -19,7 +19,7 @@ pub struct ReceiptFile {
     transaction: Option<Vec<u8>>,
     descriptions: Vec<SignedDescription>,
     policies: Vec<SignedPolicyStatement>,
-    readable: Members,
+    readable: JsonFields,
 }
 
 impl ReceiptFile {

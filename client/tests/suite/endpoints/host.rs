@@ -18,7 +18,7 @@ use seams::Entropy;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-type Answer<T> = BoxFuture<'static, Result<T, Problem>>;
+type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
 /// A mock endpoint that can be frozen. Like a node of an older version, it responds regardless of which ledger a call
 /// is addressed to.
@@ -104,7 +104,10 @@ impl FreezableNode {
         drop(self.0.frozen.subscribe().wait_for(|frozen| !frozen).await);
     }
 
-    fn answer<T: 'static>(&self, answer: impl FnOnce(&LocalNode) -> Answer<T> + Send + 'static) -> Answer<T> {
+    fn answer<T: 'static>(
+        &self,
+        answer: impl FnOnce(&LocalNode) -> ResponseFuture<T> + Send + 'static,
+    ) -> ResponseFuture<T> {
         self.0.calls.fetch_add(1, Ordering::SeqCst);
         let Behaviour { node, answer_time, .. } = self.behaviour();
         self.clone().delay(answer_time).then(move |()| answer(&node)).boxed()
@@ -117,7 +120,7 @@ impl FreezableNode {
 
 macro_rules! forward {
     ($($name:ident($request:ident) -> $response:ident;)+) => {$(
-        fn $name(&self, request: wire::$request) -> Answer<wire::$response> {
+        fn $name(&self, request: wire::$request) -> ResponseFuture<wire::$response> {
             self.answer(move |node| node.$name(request))
         }
     )+};
@@ -140,23 +143,23 @@ impl LedgerApi for FreezableNode {
         None
     }
 
-    fn submit_batches(&self) -> Answer<BatchStream> {
+    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
         let (host, opened) = (self.clone(), self.answer(LocalNode::submit_batches));
         async move { opened.await.map(|stream| BatchStream { incoming: host.delayed(stream.incoming), ..stream }) }
             .boxed()
     }
 
-    fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> Answer<UpdateStream> {
+    fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> ResponseFuture<UpdateStream> {
         let (host, opened) = (self.clone(), self.answer(move |node| node.watch_updates(request)));
         async move { Ok(host.delayed(opened.await?)) }.boxed()
     }
 
-    fn watch_events(&self, request: wire::WatchEventsRequest) -> Answer<EventStream> {
+    fn watch_events(&self, request: wire::WatchEventsRequest) -> ResponseFuture<EventStream> {
         let (host, opened) = (self.clone(), self.answer(move |node| node.watch_events(request)));
         async move { Ok(host.delayed(opened.await?)) }.boxed()
     }
 
-    fn get_cluster(&self, request: wire::GetClusterRequest) -> Answer<wire::ClusterInfo> {
+    fn get_cluster(&self, request: wire::GetClusterRequest) -> ResponseFuture<wire::ClusterInfo> {
         self.0.inquiries.fetch_add(1, Ordering::SeqCst);
         let (host, behaviour) = (self.clone(), self.behaviour());
         async move {
@@ -175,9 +178,9 @@ impl LedgerApi for FreezableNode {
 
 /// A counter used as an entropy source, so that a client starts with its first endpoint and its nonces differ.
 #[derive(Debug, Default)]
-struct CallCounter(AtomicUsize);
+struct CountingEntropy(AtomicUsize);
 
-impl Entropy for CallCounter {
+impl Entropy for CountingEntropy {
     fn fill(&self, buffer: &mut [u8]) {
         let count = self.0.fetch_add(1, Ordering::SeqCst).to_le_bytes();
         buffer.iter_mut().zip(count.iter().cycle()).for_each(|(byte, digit)| *byte = *digit);
@@ -186,7 +189,7 @@ impl Entropy for CallCounter {
 
 /// A client that starts with the first of these hosts.
 pub(crate) fn builder(ledger: &LocalLedger, hosts: &[FreezableNode]) -> ClientBuilder {
-    let builder = ledger.client_builder().entropy(Arc::<CallCounter>::default());
+    let builder = ledger.client_builder().entropy(Arc::<CountingEntropy>::default());
     hosts.iter().fold(builder, |builder, host| builder.node(Arc::new(host.clone())))
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::host::{FreezableNode, bank, builder, issue};
 
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
 
 async fn refusal(client: &Client) -> Problem {
     let Err(problem) = client.head(Consistency::Local).await else { panic!("a ledger was used") };
@@ -67,7 +67,7 @@ async fn another_ledger_that_appears_later_is_skipped() {
         let client = builder(&venue, &hosts).connect().unwrap();
         let transaction = issue(&client).await;
         hosts[0].replace(&other, incarnation);
-        sleep(IDLE).await;
+        sleep(IDLE_PERIOD).await;
         assert!(client.submit(&transaction).await.is_committed());
         assert_eq!((venue.size(), hosts[0].calls()), (1, 0));
     }
@@ -107,7 +107,7 @@ async fn a_client_whose_ledger_was_restored_says_so_and_uses_it_no_more() {
     let client = builder(&venue, &hosts).connect().unwrap();
     let wallet = Wallet::open(&client, &[bank().party()], WalletOptions::default()).await.unwrap();
     let transaction = issue(&client).await;
-    sleep(IDLE).await;
+    sleep(IDLE_PERIOD).await;
     // a restore begins with one node
     hosts[1].behaviour().node.stop();
     hosts[0].replace(&restored, Some(2));
@@ -119,6 +119,9 @@ async fn a_client_whose_ledger_was_restored_says_so_and_uses_it_no_more() {
     let Outcome::Refused { problem } = client.submit(&transaction).await else { panic!("it was sent") };
     assert_eq!(LedgerMismatch::of(&problem), Some(LedgerMismatch::OtherIncarnation), "{problem}");
     assert!(problem.message.contains("restored from a backup") && started.elapsed() < Duration::from_secs(5));
-    assert_eq!(LedgerMismatch::of(&refusal(&client.each(IDLE)[0]).await), Some(LedgerMismatch::OtherIncarnation));
+    assert_eq!(
+        LedgerMismatch::of(&refusal(&client.each(IDLE_PERIOD)[0]).await),
+        Some(LedgerMismatch::OtherIncarnation)
+    );
     assert_eq!((restored.size(), wallet.head().batch), (1, 0));
 }

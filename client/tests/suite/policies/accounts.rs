@@ -13,7 +13,7 @@ use crate::support::key;
 
 /// Two funded accounts: Alice (key 1) has 1,000 USD, and Bob (key 2) has 50 BOND. Bob's account also holds keys 12 and
 /// 13.
-struct Venue {
+struct RotationFixture {
     local: LocalLedger,
     alice: Account,
     bob: Account,
@@ -27,7 +27,7 @@ async fn connect(local: &LocalLedger) -> Result<Ledger, Error> {
     Ledger::builder("venue").local(local).connect().await
 }
 
-async fn venue() -> Result<Venue, Error> {
+async fn venue() -> Result<RotationFixture, Error> {
     let local = LocalLedger::new("venue");
     let alice = connect(&local).await?.account(key(1)).await?;
     let bob = connect(&local).await?.account_with_keys(key(2).party(), keys(&[2, 12, 13])).await?;
@@ -36,7 +36,7 @@ async fn venue() -> Result<Venue, Error> {
     bob.issue("opening", bob.party(), bond.amount("50")?).await?;
     let purchase = Trade::new(bob.party(), usd.amount("100")?, bond.amount("5")?);
     let sale = Trade::new(alice.party(), bond.amount("5")?, usd.amount("100")?);
-    Ok(Venue { local, alice, bob, usd, bond, purchase, sale })
+    Ok(RotationFixture { local, alice, bob, usd, bond, purchase, sale })
 }
 
 fn message(step: SwapStep) -> Vec<u8> {
@@ -46,7 +46,7 @@ fn message(step: SwapStep) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn an_account_follows_rotations_while_its_keys_suffice() -> Result<(), Error> {
-    let Venue { local, alice, bob, usd, bond, .. } = venue().await?;
+    let RotationFixture { local, alice, bob, usd, bond, .. } = venue().await?;
     let pay = async |number: u32| bob.pay(&number.to_string(), alice.party(), bond.amount("1")?).await;
     rotate(&local.client(), 2, 2, 12).await;
     try_join_all((0..20).map(&pay)).await?;
@@ -69,7 +69,7 @@ async fn an_account_follows_rotations_while_its_keys_suffice() -> Result<(), Err
 #[tokio::test(start_paused = true)]
 async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), Error> {
     for (has_policy, signs_again) in [(false, false), (false, true), (true, false), (true, true)] {
-        let Venue { local, alice, bob, bond, purchase, sale, .. } = venue().await?;
+        let RotationFixture { local, alice, bob, bond, purchase, sale, .. } = venue().await?;
         if has_policy {
             rotate(&local.client(), 2, 2, 12).await;
         }
@@ -97,7 +97,7 @@ async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), E
 
 #[tokio::test(start_paused = true)]
 async fn a_rotation_keeps_the_account_its_marker_secret_and_its_proposals() -> Result<(), Error> {
-    let Venue { local, alice, bob, purchase, sale, .. } = venue().await?;
+    let RotationFixture { local, alice, bob, purchase, sale, .. } = venue().await?;
     alice.propose("T-1", &purchase).await?;
     alice.propose("T-2", &purchase).await?;
     let offer = message(alice.offer("S-1", &purchase).await?);
@@ -120,7 +120,7 @@ async fn a_rotation_keeps_the_account_its_marker_secret_and_its_proposals() -> R
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<(), Error> {
     for has_committed in [false, true] {
-        let (Venue { local, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
+        let (RotationFixture { local, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
         let [path, new] = ["alice.key", "new.key"].map(|name| directory.path().join(name));
         key(1).save(&path)?;
         write_policy_key(&new, &key(11))?;
@@ -151,7 +151,7 @@ async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<
 
 #[tokio::test(start_paused = true)]
 async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Error> {
-    let Venue { local, alice, bob, .. } = venue().await?;
+    let RotationFixture { local, alice, bob, .. } = venue().await?;
     let ledger = connect(&local).await?;
     let (noticed, ()) = tokio::try_join!(bob.wait_for_recovery(), client::example::start_recovery(&ledger, &bob))?;
     assert_eq!(noticed.attempt, 1);
@@ -168,7 +168,7 @@ async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Er
 
 #[tokio::test(start_paused = true)]
 async fn a_key_file_works_while_the_policy_keeps_the_founding_key() -> Result<(), Error> {
-    let (Venue { local, alice, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
+    let (RotationFixture { local, alice, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
     let (ledger, path) = (connect(&local).await?, directory.path().join("alice.key"));
     key(1).save(&path)?;
     let mut change = ledger.policy(alice.party()).await?.set(ledger::policy::Policy::single(public(1))).unwrap();

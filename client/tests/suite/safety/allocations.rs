@@ -6,7 +6,7 @@ use client::strategy::Request;
 use client::{Account, Consistency, Proposal, TermsStatus};
 use ledger::Terms;
 
-use super::{SELECTING, committed};
+use super::{INPUT_SELECTING_STRATEGIES, committed};
 use crate::support::ClientFixture;
 
 async fn propose(account: &Account, terms: &Terms, seconds: u64) -> Proposal {
@@ -19,7 +19,7 @@ async fn open_proposal(fixture: &ClientFixture, terms: &Terms) -> Proposal {
 
 #[tokio::test(start_paused = true)]
 async fn terms_settle_despite_duplicate_expired_and_withdrawn_allocations() {
-    for config in SELECTING.into_iter().chain(["account"]) {
+    for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["account"]) {
         let (fixture, _) = ClientFixture::slow().await;
         let terms = fixture.swap(100, 5);
         for (account, seconds) in [(&fixture.alice, 1), (&fixture.alice, 60), (&fixture.alice, 60), (&fixture.bob, 1)] {

@@ -4,7 +4,7 @@ use client::NettedTrade;
 use client::strategy::{JointSwaps, Request, SwapOptions, Unsettled, settle_netted};
 use ledger::Rejection;
 
-use super::{SELECTING, committed, reference};
+use super::{INPUT_SELECTING_STRATEGIES, committed, reference};
 use crate::support::{ClientFixture, quantity, reason, symbol};
 
 #[tokio::test(start_paused = true)]
@@ -26,7 +26,7 @@ async fn an_account_reports_a_repeated_proposal_or_acceptance() {
 
 #[tokio::test(start_paused = true)]
 async fn every_strategy_reports_a_repeated_payment() {
-    for config in SELECTING.into_iter().chain(["command"]) {
+    for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["command"]) {
         let (fixture, _) = ClientFixture::slow().await;
         let strategy = fixture.strategy_of(2, config).await;
         let pay = |text| strategy.settle_as(fixture.payment_to_bob(600), reference(text));
@@ -42,7 +42,7 @@ async fn every_strategy_reports_a_repeated_payment() {
 
 #[tokio::test(start_paused = true)]
 async fn every_strategy_reports_a_repeated_proposal_or_acceptance() {
-    for (config, eur) in SELECTING.into_iter().flat_map(|config| [(config, 1), (config, 300)]) {
+    for (config, eur) in INPUT_SELECTING_STRATEGIES.into_iter().flat_map(|config| [(config, 1), (config, 300)]) {
         let (fixture, _) = ClientFixture::slow().await;
         let (alice, bob) = (fixture.strategy_of(2, config).await, fixture.strategy_of(3, config).await);
         let propose = Request::Propose { terms: fixture.swap(600, eur), expires_at: fixture.in_a_minute() };

@@ -8,7 +8,7 @@ use client::{Outcome, Problem, ProblemKind, Submitter, SubmitterOptions};
 use proto::problem::Effect;
 use tokio::time::timeout;
 
-use super::{SELECTING, reference};
+use super::{INPUT_SELECTING_STRATEGIES, reference};
 use crate::support::{ClientFixture, key, quantity, reason};
 
 fn lost_then_refused(first: Mishap) -> impl Iterator<Item = Mishap> {
@@ -44,7 +44,7 @@ async fn submitting_and_resolving_report_an_unknown_effect() {
 
 #[tokio::test(start_paused = true)]
 async fn every_strategy_reports_an_unknown_outcome_as_304() {
-    for config in SELECTING.into_iter().chain(["command"]) {
+    for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["command"]) {
         let (fixture, node) = ClientFixture::slow().await;
         let strategy = fixture.strategy_of(2, config).await;
         node.plan(lost_then_refused(Mishap::LoseRequest));

@@ -7,7 +7,7 @@ use client::strategy::{Request, Settled, Unsettled};
 use futures::future::join_all;
 use ledger::Quantity;
 
-use super::fixture::{HOLDING, StrategyFixture};
+use super::fixture::{INITIAL_HOLDING, StrategyFixture};
 
 /// Pays these quantities concurrently, distributing them round-robin over five receivers.
 async fn pay_in_turn(config: &str, quantities: &[i128]) -> Vec<Result<Settled, Unsettled>> {
@@ -36,7 +36,7 @@ async fn no_transaction_has_two_counterparties_and_batches_still_form() {
 
 #[tokio::test(start_paused = true)]
 async fn no_request_takes_the_funds_of_an_older_one() {
-    let results = pay_in_turn("batching:50", &[HOLDING / 8; 20]).await;
+    let results = pay_in_turn("batching:50", &[INITIAL_HOLDING / 8; 20]).await;
     let settled: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(settled, [[true; 8].as_slice(), &[false; 12]].concat());
 }

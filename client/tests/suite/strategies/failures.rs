@@ -9,7 +9,7 @@ use client::{Account, Prepared, Shortage};
 use ledger::{AssetType, Command, Quantity, Rejection};
 use seams::Clock;
 
-use super::fixture::{HOLDING, StrategyFixture, settle_all};
+use super::fixture::{INITIAL_HOLDING, StrategyFixture, settle_all};
 
 /// All strategies that settle proposals, except `naive`, which loses races on purpose.
 const STRATEGIES: [&str; 10] = [
@@ -41,7 +41,7 @@ async fn withdrawn_and_rejected_proposals_fail_alone_and_the_rest_of_their_batch
             assert!(spent || outcome.is_ok(), "{config}, {position}: {outcome:?}");
         }
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, HOLDING - 58 * 5, "{config}");
+        assert_eq!(held, INITIAL_HOLDING - 58 * 5, "{config}");
         let stock = strategy.stocks()[&fixture.stock];
         assert_eq!((stock.free.minor_units(), stock.claimed_positions), (held, 0), "{config}");
     }
@@ -71,7 +71,7 @@ async fn a_proposal_that_is_withdrawn_while_it_settles_stops_no_other() {
                 );
             }
             let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-            assert_eq!(held, HOLDING - 5 * (12 - i128::from(withdrawn)), "{config}, {delay} ms");
+            assert_eq!(held, INITIAL_HOLDING - 5 * (12 - i128::from(withdrawn)), "{config}, {delay} ms");
             assert_eq!(strategy.stocks()[&fixture.stock].claimed_positions, 0, "{config}, {delay} ms");
         }
         assert!((1..5).contains(&in_time), "{config}: {in_time} of 5 were withdrawn in time");
@@ -99,15 +99,15 @@ async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
     let fixture = StrategyFixture::open(None).await;
     let strategy = fixture.strategy("command").await;
     let settle = async |quantity| settle_all(&*strategy, fixture.open_terms(&[quantity])).await.0.remove(0);
-    let result = settle(HOLDING + 1).await;
+    let result = settle(INITIAL_HOLDING + 1).await;
     assert!(matches!(result, Err(Unsettled::Shortage(Shortage::Insufficient { .. }))), "{result:?}");
     let hot = Account::open(&fixture.client, fixture.hot.clone()).await.unwrap();
     let expires_at = fixture.client.now().plus_millis(60_000);
-    let (proposed, _) = hot.propose(&fixture.sale(HOLDING - 10), expires_at).await.unwrap();
+    let (proposed, _) = hot.propose(&fixture.sale(INITIAL_HOLDING - 10), expires_at).await.unwrap();
     assert!(proposed.is_committed(), "{proposed:?}");
     let result = settle(20).await;
     let Err(Unsettled::Shortage(Shortage::Locked { free, allocated, .. })) = result else { panic!("{result:?}") };
-    assert_eq!((free, allocated), (Quantity::new(10), Quantity::new(HOLDING - 10)));
+    assert_eq!((free, allocated), (Quantity::new(10), Quantity::new(INITIAL_HOLDING - 10)));
     fixture.ledger.clock().advance(Duration::from_secs(61));
     let settled = settle(20).await;
     assert!(settled.is_ok(), "the expired allocation is refunded: {settled:?}");
@@ -233,7 +233,7 @@ async fn a_lost_race_is_retried_with_other_positions() {
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, HOLDING - 100, "{config}");
+        assert_eq!(held, INITIAL_HOLDING - 100, "{config}");
         // `split` reads fresh positions and `bookkeeping` spends none, so neither can lose the race
         let races = config != "split" && !config.starts_with("bookkeeping");
         assert_eq!(strategy.metrics().lost_races > 0, races, "{config}");
@@ -245,7 +245,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[HOLDING + 1, 5]).await;
+        let proposals = fixture.proposals(&[INITIAL_HOLDING + 1, 5]).await;
         let (results, _) = settle_all(&*strategy, proposals).await;
         let insufficient = matches!(results[0], Err(Unsettled::Shortage(Shortage::Insufficient { .. })));
         let may_owe = config.starts_with("bookkeeping");
@@ -256,7 +256,7 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { patience: Duration::from_secs(5), ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
-        let proposals = fixture.proposals(&[5, HOLDING - 5]).await;
+        let proposals = fixture.proposals(&[5, INITIAL_HOLDING - 5]).await;
         // the first request hangs, so its position stays claimed
         fixture.node.plan([Mishap::Hang]);
         let mut proposals = proposals.into_iter();
@@ -283,12 +283,12 @@ async fn funds_in_own_proposals_are_locked_and_not_insufficient() {
             let expires_at = fixture.client.now().plus_millis(3_600_000);
             strategy.settle(Request::Propose { terms: fixture.sale(quantity), expires_at })
         };
-        let locked = propose(HOLDING - 10).await.unwrap().proposal.unwrap();
+        let locked = propose(INITIAL_HOLDING - 10).await.unwrap().proposal.unwrap();
         let result = propose(20).await;
         let Err(Unsettled::Shortage(Shortage::Locked { free, allocated, .. })) = result else {
             panic!("{config}: {result:?}")
         };
-        assert_eq!((free, allocated), (Quantity::new(10), Quantity::new(HOLDING - 10)), "{config}");
+        assert_eq!((free, allocated), (Quantity::new(10), Quantity::new(INITIAL_HOLDING - 10)), "{config}");
         let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
         assert!(other.settle(&locked).await.unwrap().is_committed(), "{config}");
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -316,7 +316,7 @@ async fn a_shortage_among_several_assets_names_the_claimed_one() {
     let expires_at = fixture.client.now().plus_millis(60_000);
     let locked = strategy.settle(Request::Propose { terms, expires_at }).await;
     let Err(Unsettled::Shortage(Shortage::Locked { wanted, claimed, .. })) = locked else { panic!("{locked:?}") };
-    assert_eq!((wanted, claimed), (Quantity::new(4), Quantity::new(HOLDING)));
+    assert_eq!((wanted, claimed), (Quantity::new(4), Quantity::new(INITIAL_HOLDING)));
     assert!(hanging.await.is_ok());
 }
 
@@ -324,13 +324,16 @@ async fn a_shortage_among_several_assets_names_the_claimed_one() {
 async fn a_request_is_insufficient_if_its_burst_has_spent_the_funds() {
     let fixture = StrategyFixture::open(None).await;
     let strategy = fixture.strategy("split").await;
-    let (results, _) =
-        settle_all(&*strategy, fixture.proposals(&[HOLDING / 10 * 6, HOLDING / 2, HOLDING / 5]).await).await;
+    let (results, _) = settle_all(
+        &*strategy,
+        fixture.proposals(&[INITIAL_HOLDING / 10 * 6, INITIAL_HOLDING / 2, INITIAL_HOLDING / 5]).await,
+    )
+    .await;
     assert!(results[0].is_ok() && results[2].is_ok(), "{results:?}");
     let Err(Unsettled::Shortage(Shortage::Insufficient { free, .. })) = &results[1] else { panic!("{results:?}") };
-    assert_eq!(*free, Quantity::new(HOLDING / 5), "the funds left by the other requests");
+    assert_eq!(*free, Quantity::new(INITIAL_HOLDING / 5), "the funds left by the other requests");
     // if another request in the burst fails, the remaining funds are sufficient
-    let proposals = fixture.proposals(&[HOLDING / 10, HOLDING / 5]).await;
+    let proposals = fixture.proposals(&[INITIAL_HOLDING / 10, INITIAL_HOLDING / 5]).await;
     let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
     assert!(other.withdraw(&proposals[0].allocations).await.unwrap().is_committed());
     let (results, _) = settle_all(&*strategy, proposals).await;
@@ -362,7 +365,7 @@ async fn lost_answers_and_lost_requests_settle_once() {
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, HOLDING - 150, "{config}");
+        assert_eq!(held, INITIAL_HOLDING - 150, "{config}");
     }
 }
 
@@ -436,7 +439,7 @@ async fn requests_that_wait_outlast_one_lost_race_after_another() {
     for config in ["batching:20", "per-position:20", "shards:1:20"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[HOLDING / 1_000; 400]).await;
+        let proposals = fixture.proposals(&[INITIAL_HOLDING / 1_000; 400]).await;
         let (client, hot) = (fixture.client.clone(), fixture.hot);
         let payment = Command::Transfer {
             asset: fixture.stock,
@@ -480,7 +483,7 @@ async fn an_unpayable_request_fails_even_if_no_node_answers() {
     for config in ["serial", "shards:4:1", "p99:4:1"] {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposal = fixture.proposals(&[HOLDING + 1]).await.remove(0);
+        let proposal = fixture.proposals(&[INITIAL_HOLDING + 1]).await.remove(0);
         // advance the paused clock, so that the request is newer than the strategy's last read of the ledger
         tokio::time::sleep(Duration::from_millis(1)).await;
         fixture.node.stop();

@@ -16,9 +16,9 @@ use ledger::{AssetType, Leg, Party, Quantity, Terms};
 use tokio::time::Instant;
 
 /// The initial quantity of the hot party's stock, and of the counterparty's cash.
-pub(crate) const HOLDING: i128 = 1_000_000_000;
+pub(crate) const INITIAL_HOLDING: i128 = 1_000_000_000;
 /// The maximum number of proposals that the fixture makes in one transaction.
-const PROPOSALS: usize = 50;
+const PROPOSALS_PER_TRANSACTION: usize = 50;
 
 pub(crate) struct StrategyFixture {
     pub(crate) ledger: LocalLedger,
@@ -49,7 +49,11 @@ impl StrategyFixture {
             ["STOCK", "CASH"].map(|symbol| AssetType { issuer: bank.party(), symbol: symbol.parse().unwrap() });
         let mut begins = client.begin().await.unwrap();
         begins.grant(stock, hot.party());
-        begins.issue(stock, hot.party(), Quantity::new(HOLDING)).issue(cash, other.party(), Quantity::new(HOLDING));
+        begins.issue(stock, hot.party(), Quantity::new(INITIAL_HOLDING)).issue(
+            cash,
+            other.party(),
+            Quantity::new(INITIAL_HOLDING),
+        );
         let grant = commit(&client, &bank, &begins).await.remove(0);
         Self { ledger, node, client, bank, hot, other, stock, cash, grant }
     }
@@ -98,7 +102,7 @@ impl StrategyFixture {
 
     /// Commits one proposal from the counterparty for each quantity of stock, and returns the proposals.
     pub(crate) async fn proposals(&self, quantities: &[i128]) -> Vec<Proposal> {
-        let config = StrategyConfig::PerPosition { batch: PROPOSALS, linger: Duration::from_millis(1) };
+        let config = StrategyConfig::PerPosition { batch: PROPOSALS_PER_TRANSACTION, linger: Duration::from_millis(1) };
         let proposer = open(&self.client, self.other.clone(), &config, &StrategyOptions::default()).await.unwrap();
         let expires_at = self.client.now().plus_millis(3_600_000);
         let pending = quantities

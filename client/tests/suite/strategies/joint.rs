@@ -10,11 +10,11 @@ use futures::future::join_all;
 use ledger::{EventKind, Quantity, Terms};
 use tokio::time::sleep;
 
-use super::swap_fixture::{HOLDING, SWAPPING, SwapFixture, claimed, joint, reference, swapper};
+use super::swap_fixture::{INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed, joint, reference, swapper};
 
 #[tokio::test(start_paused = true)]
 async fn swaps_in_both_directions_share_transactions() {
-    for config in SWAPPING {
+    for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
         let swaps = joint([&alice, &bob]);
@@ -35,9 +35,9 @@ async fn swaps_in_both_directions_share_transactions() {
 
 #[tokio::test(start_paused = true)]
 async fn swaps_in_a_circle_and_payments_never_wait_for_each_other() {
-    for place in 0..SWAPPING.len() {
+    for place in 0..SWAP_STRATEGIES.len() {
         for step in [0, 1] {
-            let configs = [0, 1, 2].map(|party| SWAPPING[(place + step * party) % SWAPPING.len()]);
+            let configs = [0, 1, 2].map(|party| SWAP_STRATEGIES[(place + step * party) % SWAP_STRATEGIES.len()]);
             let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
             let all = join_all((0..3).map(|party| fixture.strategy(party, configs[party]))).await;
             let ring = joint([&all[2], &all[0], &all[1]]);
@@ -80,8 +80,8 @@ async fn a_swap_that_fails_names_its_party_and_harms_no_other() {
             (twice.clone(), vec![], None),
             (twice, vec![], Some((213, None))),
             (small(), vec![(a, reference("used")), (b, reference("used"))], Some((214, Some(b)))),
-            (fixture.purchase(0, 1, 2 * HOLDING, 1), vec![], Some((400, Some(a)))),
-            (fixture.purchase(0, 1, 1, 2 * HOLDING), vec![], Some((400, Some(b)))),
+            (fixture.purchase(0, 1, 2 * INITIAL_BALANCE, 1), vec![], Some((400, Some(a)))),
+            (fixture.purchase(0, 1, 1, 2 * INITIAL_BALANCE), vec![], Some((400, Some(b)))),
             (small(), vec![(a, reference("same")), (a, reference("same"))], Some((127, None))),
             (small(), vec![(c, reference("stranger"))], Some((127, None))),
             (fixture.purchase(0, 2, 1, 1), vec![], Some((405, None))),
@@ -163,7 +163,7 @@ async fn strategies_that_cannot_swap_say_so_by_name() {
 /// The clock is paused, so a request that is sent after only yielding has not waited for any timer.
 #[tokio::test(start_paused = true)]
 async fn a_lone_request_does_not_wait_and_batches_still_fill() {
-    for config in SWAPPING {
+    for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
         let swaps = joint([&alice, &bob]);

@@ -11,11 +11,11 @@ use futures::future::join_all;
 use ledger::{Body, Contract, EventKind, Intent, Movements, Position, Quantity, Terms};
 use tokio::time::sleep;
 
-use super::swap_fixture::{HOLDING, SWAPPING, SwapFixture, claimed, joint, reference, swapper};
+use super::swap_fixture::{INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed, joint, reference, swapper};
 
-const CIRCLE: [(usize, usize); 3] = [(0, 1), (1, 2), (2, 0)];
+const TRADE_CYCLE: [(usize, usize); 3] = [(0, 1), (1, 2), (2, 0)];
 /// A quantity that exceeds every party's balance, so that it can settle only through netting.
-const LARGE: i128 = 10 * HOLDING;
+const UNAFFORDABLE_QUANTITY: i128 = 10 * INITIAL_BALANCE;
 
 async fn strategies(fixture: &SwapFixture, config: &str) -> Vec<Arc<dyn Strategy>> {
     join_all((0..3).map(|party| fixture.strategy(party, config))).await
@@ -31,15 +31,15 @@ fn circle(fixture: &SwapFixture, name: &str, step: i128) -> Vec<NettedTrade> {
     let trade = |((buyer, seller), place): ((usize, usize), i128)| {
         let references = [(buyer, "buys"), (seller, "sells")];
         let references = references.map(|(party, side)| (fixture.party(party), reference(&format!("{name}-{side}"))));
-        let size = LARGE + place * step;
+        let size = UNAFFORDABLE_QUANTITY + place * step;
         NettedTrade::swap(fixture.purchase(buyer, seller, size, size), references.to_vec())
     };
-    CIRCLE.into_iter().zip(0..).map(trade).collect()
+    TRADE_CYCLE.into_iter().zip(0..).map(trade).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_circle_takes_only_what_each_pays_net_and_each_trade_is_an_event() {
-    for config in SWAPPING {
+    for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(None).await;
         let (all, trades) = (strategies(&fixture, config).await, circle(&fixture, "T", 5));
         let settled = settle_netted(swappers(&all), trades.clone()).await.unwrap();
@@ -76,9 +76,9 @@ async fn circles_that_move_nothing_settle_and_leave_at_most_one_marker() {
 async fn a_netted_payment_reads_as_a_payment_and_uses_up_its_reference() {
     let fixture = SwapFixture::open(None).await;
     let all = strategies(&fixture, "serial").await;
-    for units in [1, 2, LARGE] {
+    for units in [1, 2, UNAFFORDABLE_QUANTITY] {
         let (legs, given) = (
-            CIRCLE.map(|(from, to)| fixture.leg(from, to, fixture.cash, units)),
+            TRADE_CYCLE.map(|(from, to)| fixture.leg(from, to, fixture.cash, units)),
             reference(&format!("P-{units}")),
         );
         settle_netted(swappers(&all), legs.map(|leg| NettedTrade::payment(leg, given.clone())).to_vec()).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_failure_names_its_trade_or_party_and_frees_all_funds() {
     let with = |extra: NettedTrade| [circle(&fixture, "new", 5), vec![extra]].concat();
     let small = |references| NettedTrade::swap(fixture.purchase(0, 1, 1, 1), references);
     let twice = small(Vec::new());
-    let short = NettedTrade::swap(fixture.purchase(2, 1, LARGE, 1), Vec::new());
+    let short = NettedTrade::swap(fixture.purchase(2, 1, UNAFFORDABLE_QUANTITY, 1), Vec::new());
     for (trades, expected) in [
         (with(small(vec![(fixture.party(1), reference("used-buys"))])), (214, Some(3), None)),
         (with(small(vec![(fixture.party(1), reference("new-buys"))])), (127, Some(3), None)),
@@ -139,14 +139,14 @@ async fn a_lost_race_and_a_lost_answer_are_overcome_and_the_outbox_keeps_the_tra
 
 #[tokio::test(start_paused = true)]
 async fn nettings_swaps_and_payments_never_wait_for_each_other() {
-    for config in SWAPPING {
+    for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let all = strategies(&fixture, config).await;
         let nettings = (0..4).map(|number| settle_netted(swappers(&all), circle(&fixture, &format!("T{number}"), 5)));
         let others = async {
             let (mut swaps, mut payments) = (Vec::new(), Vec::new());
             for _ in 0..4 {
-                for (party, next) in CIRCLE {
+                for (party, next) in TRADE_CYCLE {
                     swaps
                         .push(joint([&all[party], &all[next]]).settle(fixture.purchase(party, next, 7, 1), Vec::new()));
                     let (from, to) = (fixture.party(party), fixture.party(next));

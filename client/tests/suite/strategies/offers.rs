@@ -12,7 +12,7 @@ use ledger::{
 };
 use tokio::time::sleep;
 
-use super::swap_fixture::{HOLDING, SWAPPING, SwapFixture, claimed, reference, swapper};
+use super::swap_fixture::{INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed, reference, swapper};
 
 fn named(text: &str) -> SwapOptions {
     SwapOptions::default().with_reference(reference(text))
@@ -24,7 +24,7 @@ fn is_expired<T>(result: &Result<T, Unsettled>) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn every_strategy_swaps_with_every_other_in_one_transaction() {
-    for (first, second) in SWAPPING.iter().flat_map(|first| SWAPPING.map(|second| (first, second))) {
+    for (first, second) in SWAP_STRATEGIES.iter().flat_map(|first| SWAP_STRATEGIES.map(|second| (first, second))) {
         let fixture = SwapFixture::open(None).await;
         let (alice, bob) = (fixture.strategy(0, first).await, fixture.strategy(1, second).await);
         for number in 0..2 {
@@ -42,7 +42,7 @@ async fn every_strategy_swaps_with_every_other_in_one_transaction() {
         for (strategy, cash) in [(&alice, -200), (&bob, 200)] {
             assert_eq!(
                 (claimed(strategy), strategy.stocks()[&fixture.cash].total().minor_units()),
-                (0, HOLDING + cash)
+                (0, INITIAL_BALANCE + cash)
             );
             assert_eq!((strategy.metrics().requests, strategy.metrics().settled), (2, 2));
         }
@@ -190,8 +190,8 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
     };
     let note = |party, target| Note::Reference { party, reference: reference("X"), target };
     let own_asset = ledger::AssetType { issuer: a, symbol: "IOU".parse().unwrap() };
-    type Cheat<'a> = (&'a str, &'a dyn Fn(&mut Body));
-    let cheats: &[Cheat<'_>] = &[
+    type Attack<'a> = (&'a str, &'a dyn Fn(&mut Body));
+    let cheats: &[Attack<'_>] = &[
         ("by -101, but the terms specify -100", &|body| {
             shave(body, cash, 1);
             movements(body).outputs.push(position(b, cash, 1));
@@ -210,7 +210,7 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
                 contract: of_alice.contract,
                 unlock: Unlock::Owner,
             });
-            shave(body, stock, -HOLDING);
+            shave(body, stock, -INITIAL_BALANCE);
         }),
         ("exactly the funds", &|body| {
             movements(body).references.push(Reference { origin: grant.origin, contract: grant.contract });

@@ -9,7 +9,7 @@ use ledger::{AssetType, Command, Quantity, Rejection};
 use proptest::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{HOLDING, StrategyFixture, settle_all};
+use super::fixture::{INITIAL_HOLDING, StrategyFixture, settle_all};
 
 const SLOW_LEDGER: CostModel = CostModel::SLOW_LEDGER;
 
@@ -75,7 +75,7 @@ async fn a_shard_pool_keeps_its_number_and_nothing_is_lost() {
     let stock = strategy.stocks()[&fixture.stock];
     assert_eq!((stock.positions(), stock.claimed_positions), (20, 0));
     let (held, positions) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!((held, positions), (HOLDING - sizes.iter().sum::<i128>(), 20));
+    assert_eq!((held, positions), (INITIAL_HOLDING - sizes.iter().sum::<i128>(), 20));
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
     // payments rebalance the pool themselves, so maintenance only merges the 600 received cash positions, which no
@@ -247,7 +247,7 @@ async fn a_large_settlement_gathers_what_it_needs_and_nobody_starves() {
         let small = paced(&fixture, &*strategy, &[100; 200], Duration::from_millis(20)).await;
         assert!(small.iter().all(Result::is_ok));
         let mut sizes = vec![100; 120];
-        sizes[60] = HOLDING / 100 * share;
+        sizes[60] = INITIAL_HOLDING / 100 * share;
         let proposals = fixture.proposals(&sizes).await;
         let mut pending = Vec::new();
         for proposal in proposals {
@@ -272,7 +272,7 @@ async fn a_whole_holding_can_be_spent_at_once() {
         let strategy = fixture.strategy(config).await;
         let small = paced(&fixture, &*strategy, &[10; 40], Duration::from_millis(300)).await;
         assert!(small.iter().all(Result::is_ok));
-        let (results, _) = settle_all(&*strategy, fixture.proposals(&[HOLDING - 400]).await).await;
+        let (results, _) = settle_all(&*strategy, fixture.proposals(&[INITIAL_HOLDING - 400]).await).await;
         assert!(results[0].is_ok(), "{config}: {results:?}");
         let (results, _) = settle_all(&*strategy, fixture.proposals(&[1]).await).await;
         assert!(
@@ -291,7 +291,7 @@ async fn a_request_for_the_whole_pool_is_not_starved_by_small_ones() {
         let small = 4_000;
         let proposals = fixture.proposals(&vec![1_000; small]).await;
         // request all funds that the small requests do not need, so that every position in the pool must be collected
-        let large = fixture.proposals(&[HOLDING - 1_000 * i128::try_from(small).unwrap()]).await.remove(0);
+        let large = fixture.proposals(&[INITIAL_HOLDING - 1_000 * i128::try_from(small).unwrap()]).await.remove(0);
         let mut large = Some(large);
         let mut pending = Vec::new();
         let mut waited = None;
@@ -408,12 +408,12 @@ async fn a_p99_pool_rarely_uses_its_remainder_with_a_noisy_estimate() {
 async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let strategy = fixture.strategy("bookkeeping:1").await;
-    let sizes = vec![HOLDING / 500; 1_000];
+    let sizes = vec![INITIAL_HOLDING / 500; 1_000];
     let results = paced(&fixture, &*strategy, &sizes, Duration::from_millis(2)).await;
     assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
     sleep(Duration::from_secs(2)).await;
     let (held, positions) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!(held, -HOLDING, "twice the initial holding has been paid");
+    assert_eq!(held, -INITIAL_HOLDING, "twice the initial holding has been paid");
     assert!(positions < 100, "{positions} positions are left");
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
@@ -455,7 +455,7 @@ async fn a_revoked_grant_is_reported_first_by_the_ledger_and_then_by_the_strateg
         let result = stages[0] == 0 && stages.contains(&1) && stages.last() == Some(&2);
         assert!(result, "{config}: {stages:?}");
         let settled = stages.iter().map(|stage| i128::from(*stage == 0)).sum::<i128>();
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, HOLDING - 5 * settled, "{config}");
+        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, INITIAL_HOLDING - 5 * settled, "{config}");
     }
 }
 
@@ -501,7 +501,7 @@ proptest! {
             assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
             // a pool is rebalanced one quarter at a time, so this takes a while
             sleep(Duration::from_secs(20)).await;
-            let total = HOLDING - sizes.iter().sum::<i128>();
+            let total = INITIAL_HOLDING - sizes.iter().sum::<i128>();
             assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, total);
             let stock = strategy.stocks()[&fixture.stock];
             assert_eq!((stock.free.minor_units(), stock.claimed_positions), (total, 0));

@@ -97,6 +97,6 @@ async fn split_plans_take_what_the_model_says() {
         assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
         near(&format!("{plan:?}"), (took - gather).as_secs_f64(), wanted);
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, super::fixture::HOLDING - i128::try_from(count).unwrap());
+        assert_eq!(held, super::fixture::INITIAL_HOLDING - i128::try_from(count).unwrap());
     }
 }

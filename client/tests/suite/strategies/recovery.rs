@@ -10,7 +10,7 @@ use ledger::{Quantity, Rejection};
 use seams::TaskGroup;
 use tokio::time::sleep;
 
-use super::fixture::{HOLDING, StrategyFixture, settle_all};
+use super::fixture::{INITIAL_HOLDING, StrategyFixture, settle_all};
 
 const STRATEGIES: [&str; 8] =
     ["serial", "batching:5", "per-position:1", "bookkeeping:1", "bookkeeping:20", "shards:6:2", "p99:6:2", "split"];
@@ -204,7 +204,7 @@ async fn a_killed_clients_work_is_recovered_at_any_step() {
                 assert!(before || outcome.is_ok(), "{config} after {lifetime:?}, {sent} sent: {outcome:?}");
             }
             let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-            assert_eq!(held, HOLDING - 140, "{config} after {lifetime:?}: each request settles once");
+            assert_eq!(held, INITIAL_HOLDING - 140, "{config} after {lifetime:?}: each request settles once");
         }
     }
 }
@@ -218,11 +218,11 @@ async fn a_killed_clients_transaction_is_completed_by_the_next() {
         .await;
     assert_eq!(Outbox::open(folder.path()).unwrap().kept().unwrap().len(), 1);
     let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!(held, HOLDING, "nothing has happened yet");
+    assert_eq!(held, INITIAL_HOLDING, "nothing has happened yet");
     let recovered = Outbox::open(folder.path()).unwrap().recover(&fixture.client).await.unwrap();
     assert!(recovered[0].1.is_committed(), "{recovered:?}");
     let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!(held, HOLDING - 21);
+    assert_eq!(held, INITIAL_HOLDING - 21);
 }
 
 #[tokio::test(start_paused = true)]
@@ -236,7 +236,11 @@ async fn a_killed_clients_commands_are_completed_by_the_next() {
         let strategy = fixture.strategy_with(&"command".parse().unwrap(), with_outbox(folder.path())).await;
         assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new(), "all are known");
         let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, HOLDING - 280, "after {lifetime:?}: each request settles once, and nobody had to ask again");
+        assert_eq!(
+            held,
+            INITIAL_HOLDING - 280,
+            "after {lifetime:?}: each request settles once, and nobody had to ask again"
+        );
         let (results, _) = settle_all(&*strategy, fixture.open_terms(&[7])).await;
         assert!(results[0].is_ok(), "{results:?}");
     }
@@ -267,23 +271,23 @@ async fn nothing_stays_locked_past_its_expiry() {
     let stock = strategy.stocks()[&fixture.stock];
     assert_eq!(
         (stock.free, stock.allocated),
-        (Quantity::new(HOLDING), Quantity::ZERO),
+        (Quantity::new(INITIAL_HOLDING), Quantity::ZERO),
         "the expired allocation is refunded"
     );
-    assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, HOLDING);
+    assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, INITIAL_HOLDING);
     // an allocation that expires while the strategy is running is refunded too
     let expires_at = fixture.client.now().plus_millis(60_000);
     assert!(strategy.settle(Request::Propose { terms: fixture.sale(400), expires_at }).await.is_ok());
     fixture.ledger.clock().advance(Duration::from_secs(61));
     sleep(2 * StrategyOptions::default().refresh_every + Duration::from_secs(1)).await;
-    assert_eq!(strategy.stocks()[&fixture.stock].total().minor_units(), HOLDING);
+    assert_eq!(strategy.stocks()[&fixture.stock].total().minor_units(), INITIAL_HOLDING);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_uses_the_funds_of_expired_allocations() {
     let fixture = with_an_expired_allocation().await;
     let strategy = fixture.strategy("split").await;
-    let (results, _) = settle_all(&*strategy, fixture.proposals(&[HOLDING]).await).await;
+    let (results, _) = settle_all(&*strategy, fixture.proposals(&[INITIAL_HOLDING]).await).await;
     assert!(results[0].is_ok(), "{results:?}");
 }
 
@@ -314,7 +318,7 @@ async fn a_committed_transaction_stays_in_the_outbox_until_its_result_is_receive
         sleep(Duration::from_secs(5)).await;
         assert_eq!(
             fixture.held(fixture.hot.party(), fixture.stock).await.0,
-            HOLDING - 7,
+            INITIAL_HOLDING - 7,
             "{config}: the transaction has committed"
         );
         assert_eq!(files_in(folder.path()).len(), 1, "{config}: the result has not been received");
@@ -327,7 +331,7 @@ async fn a_committed_transaction_stays_in_the_outbox_until_its_result_is_receive
         sleep(Duration::from_secs(5)).await;
         assert_eq!(
             fixture.held(fixture.hot.party(), fixture.stock).await.0,
-            HOLDING - 10,
+            INITIAL_HOLDING - 10,
             "{config}: the transaction has committed"
         );
         assert_eq!(files_in(folder.path()).len(), 1, "{config}: the result has not been received");
@@ -359,5 +363,5 @@ async fn an_unexpired_allocation_does_not_block_the_return_of_an_expired_one() {
     let strategy =
         client::strategy::open(&client, fixture.hot.clone(), &config, &StrategyOptions::default()).await.unwrap();
     sleep(Duration::from_millis(100)).await;
-    assert_eq!(strategy.stocks()[&fixture.stock].free.minor_units(), HOLDING - 30);
+    assert_eq!(strategy.stocks()[&fixture.stock].free.minor_units(), INITIAL_HOLDING - 30);
 }

@@ -5,9 +5,9 @@ use client::{Key, Proposal};
 use futures::future::join_all;
 use ledger::{AssetType, Leg, Quantity, Terms};
 
-use super::fixture::{HOLDING, StrategyFixture};
+use super::fixture::{INITIAL_HOLDING, StrategyFixture};
 
-const RINGS: usize = 90;
+const RING_COUNT: usize = 90;
 
 #[tokio::test(start_paused = true)]
 async fn rings_of_three_parties_and_more_do_not_contend() {
@@ -18,7 +18,9 @@ async fn rings_of_three_parties_and_more_do_not_contend() {
         let assets = ["V", "W", "X", "Y", "Z"].map(|symbol| AssetType { issuer, symbol: symbol.parse().unwrap() });
         let mut parties = Vec::new();
         for (key, asset) in keys.iter().zip(assets) {
-            fixture.commit_as_bank(|transaction| transaction.issue(asset, key.party(), Quantity::new(HOLDING))).await;
+            fixture
+                .commit_as_bank(|transaction| transaction.issue(asset, key.party(), Quantity::new(INITIAL_HOLDING)))
+                .await;
             let options = StrategyOptions::default();
             parties.push(open(&fixture.client, key.clone(), &config.parse().unwrap(), &options).await.unwrap());
         }
@@ -30,7 +32,7 @@ async fn rings_of_three_parties_and_more_do_not_contend() {
         };
         let expires_at = fixture.client.now().plus_millis(3_600_000);
         // All parties but one allocate their legs, and the remaining party settles. The parties take turns to settle.
-        let rings = (0..RINGS).map(async |ring| {
+        let rings = (0..RING_COUNT).map(async |ring| {
             let terms = Terms { legs: (0..count).map(leg).collect(), nonce: fixture.client.nonce() };
             let locks = (1..count).map(|next| {
                 parties[(ring + next) % count].settle(Request::Propose { terms: terms.clone(), expires_at })
@@ -49,10 +51,10 @@ async fn rings_of_three_parties_and_more_do_not_contend() {
                 held.push(fixture.held(key.party(), asset).await.0);
             }
             held.sort_unstable();
-            let paid = 7 * i128::try_from(RINGS).unwrap();
+            let paid = 7 * i128::try_from(RING_COUNT).unwrap();
             let (nothing, held) = held.split_at(count - 2);
             assert!(nothing.iter().all(|held| *held == 0), "{config}: {nothing:?}");
-            assert_eq!(held, [paid, HOLDING - paid], "{config}");
+            assert_eq!(held, [paid, INITIAL_HOLDING - paid], "{config}");
         }
     }
 }

@@ -15,11 +15,11 @@ use ledger::policy::Authorization;
 use ledger::transaction::ReceivedTransaction;
 use tokio::time::{sleep, timeout};
 
-use super::swap_fixture::{SWAPPING, SwapFixture, claimed, joint, swapper};
+use super::swap_fixture::{SWAP_STRATEGIES, SwapFixture, claimed, joint, swapper};
 use crate::policies::{rotate, sign_under, signer};
 use crate::support::{key, reason};
 
-const BEYOND_VALIDITY: Duration = Duration::from_secs(200);
+const LONGER_THAN_VALIDITY: Duration = Duration::from_secs(200);
 
 /// Opens a strategy for party 0 whose signer holds keys 1, 11 and 12, so that it can follow key rotations.
 async fn following(fixture: &SwapFixture, config: &str) -> Arc<dyn Strategy> {
@@ -38,7 +38,7 @@ fn with_outbox(outbox: &Outbox) -> StrategyOptions {
 
 #[tokio::test(start_paused = true)]
 async fn payments_in_flight_during_a_rotation_commit_once() {
-    for config in SWAPPING.into_iter().chain(["split"]) {
+    for config in SWAP_STRATEGIES.into_iter().chain(["split"]) {
         let fixture = SwapFixture::open(None).await;
         let alice = following(&fixture, config).await;
         fixture.node.hold_submissions();
@@ -68,7 +68,7 @@ async fn joint_swaps_and_netting_follow_a_rotation() {
     let (netted, ()) = tokio::join!(net(), async {
         sleep(Duration::from_secs(1)).await;
         alice.settle(payment(&fixture)).await.expect("the refused netting does not hold the only position");
-        fixture.ledger.clock().advance(BEYOND_VALIDITY);
+        fixture.ledger.clock().advance(LONGER_THAN_VALIDITY);
     });
     assert_eq!(netted.unwrap_err().party, Some(fixture.party(1)));
     assert_eq!(fixture.gains(0).await, [-31, 3]);
@@ -84,9 +84,9 @@ async fn a_retired_key_fails_only_its_own_swaps_of_a_batch() {
     let mut pending =
         Vec::from([1, 1, 2, 1].map(|seller| swaps.settle(fixture.purchase(0, seller, 10, 1), Vec::new())));
     let mut retired = pending.remove(2);
-    timeout(BEYOND_VALIDITY, try_join_all(pending)).await.expect("log time stands still").unwrap();
+    timeout(LONGER_THAN_VALIDITY, try_join_all(pending)).await.expect("log time stands still").unwrap();
     assert!(timeout(Duration::from_secs(5), &mut retired).await.is_err(), "its transaction has not expired");
-    fixture.ledger.clock().advance(BEYOND_VALIDITY);
+    fixture.ledger.clock().advance(LONGER_THAN_VALIDITY);
     let fault = retired.await.unwrap_err();
     assert!(fault.party == Some(fixture.party(2)) && fault.to_string().contains("current keys"), "{fault}");
     assert_eq!((fixture.gains(0).await, all.each_ref().map(claimed)), ([-30, 3], [0; 3]));

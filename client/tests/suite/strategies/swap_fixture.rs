@@ -8,9 +8,9 @@ use client::{Client, Key};
 use ledger::{AssetType, Leg, Party, Quantity, SettlementReference, Terms};
 
 /// Each party's initial balance of each asset.
-pub(crate) const HOLDING: i128 = 1_000_000;
+pub(crate) const INITIAL_BALANCE: i128 = 1_000_000;
 /// The strategies that can swap in one transaction.
-pub(crate) const SWAPPING: [&str; 6] =
+pub(crate) const SWAP_STRATEGIES: [&str; 6] =
     ["serial", "batching:50", "per-position:50", "bookkeeping:50", "shards:4:50", "p99:8:50"];
 
 pub(crate) struct SwapFixture {
@@ -50,7 +50,7 @@ impl SwapFixture {
         let mut funding = client.begin().await.unwrap();
         for key in &keys {
             for asset in [cash, stock] {
-                funding.issue(asset, key.party(), Quantity::new(HOLDING)).grant(asset, key.party());
+                funding.issue(asset, key.party(), Quantity::new(INITIAL_BALANCE)).grant(asset, key.party());
             }
         }
         assert!(client.submit(&funding.prepare().unwrap().sign(&bank).unwrap().finish().unwrap()).await.is_committed());
@@ -89,7 +89,7 @@ impl SwapFixture {
         let held = self.client.all_holdings(&self.party(number)).await.unwrap();
         [self.cash, self.stock].map(|asset| {
             let values = held.iter().filter_map(|output| output.contract.value()).filter(|(of, _)| *of == asset);
-            values.map(|(_, quantity)| quantity.minor_units()).sum::<i128>() - HOLDING
+            values.map(|(_, quantity)| quantity.minor_units()).sum::<i128>() - INITIAL_BALANCE
         })
     }
 }

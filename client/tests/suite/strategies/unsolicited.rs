@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::fixture::StrategyFixture;
 
 /// All strategies that spend positions.
-const SPENDING: [&str; 8] =
+const SPENDING_STRATEGIES: [&str; 8] =
     ["shards:4:200", "naive", "serial", "batching:20", "per-position:20", "p99:4:4", "split", "command"];
 const TENTH_OF_MAX: i128 = i128::MAX / 10;
 
@@ -49,7 +49,7 @@ impl StrategyFixture {
 
 #[tokio::test(start_paused = true)]
 async fn thousands_of_small_positions_pay_one_large_amount() {
-    for config in SPENDING {
+    for config in SPENDING_STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.payer(config).await;
         fixture.send(fixture.cash, 2_200, 1).await;
@@ -61,7 +61,7 @@ async fn thousands_of_small_positions_pay_one_large_amount() {
 
 #[tokio::test(start_paused = true)]
 async fn a_total_above_the_largest_quantity_can_be_spent_completely() {
-    for config in SPENDING {
+    for config in SPENDING_STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         fixture.send(fixture.cash, 6, 6 * TENTH_OF_MAX).await;
         let strategy = fixture.payer(config).await;
@@ -75,7 +75,7 @@ async fn a_total_above_the_largest_quantity_can_be_spent_completely() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_payments_may_add_up_to_more_than_the_largest_quantity() {
-    for config in SPENDING.into_iter().filter(|config| *config != "naive") {
+    for config in SPENDING_STRATEGIES.into_iter().filter(|config| *config != "naive") {
         let fixture = StrategyFixture::open(None).await;
         fixture.send(fixture.cash, 5, i128::MAX).await;
         fixture.send(fixture.cash, 600, 1).await;

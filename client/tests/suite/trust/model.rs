@@ -24,16 +24,16 @@ enum Step {
     Restore(usize, bool),
     Update,
     /// Updates from a Byzantine node, first alone and then together with an honest node.
-    Lie(Lie, usize),
+    Forgery(Forgery, usize),
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Lie {
+enum Forgery {
     Withhold,
     Repeat,
     Reorder,
     NeverSubmitted,
-    SignedByStrangers,
+    SignedByUnknownKeys,
     SignedByOne,
     NoGovernors,
     /// The node returns the change list of an earlier time or an earlier incarnation.
@@ -41,9 +41,9 @@ enum Lie {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    use Lie::*;
+    use Forgery::*;
     let forgeries =
-        [Withhold, Repeat, Reorder, NeverSubmitted, SignedByStrangers, SignedByOne, NoGovernors, OldChanges];
+        [Withhold, Repeat, Reorder, NeverSubmitted, SignedByUnknownKeys, SignedByOne, NoGovernors, OldChanges];
     let step = prop_oneof![
         3 => (1..6_usize).prop_map(Step::Transact),
         2 => Just(Step::ReplaceNode),
@@ -53,13 +53,13 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => Just(Step::BackUp),
         2 => (0..8_usize, any::<bool>()).prop_map(|(backup, is_signed)| Step::Restore(backup, is_signed)),
         4 => Just(Step::Update),
-        4 => (prop::sample::select(forgeries.to_vec()), 0..16_usize).prop_map(|(lie, place)| Step::Lie(lie, place)),
+        4 => (prop::sample::select(forgeries.to_vec()), 0..16_usize).prop_map(|(lie, place)| Step::Forgery(lie, place)),
     ];
     prop::collection::vec(step, 8..24)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Expected {
+enum UpdateResult {
     Continues,
     Restored(u64),
     Unapproved,
@@ -67,7 +67,7 @@ enum Expected {
 }
 
 /// Predicts the result of an update from an honest node, for a client whose last update saw `last_seen`.
-fn expected(seen: &ScriptedLedger, real: &ScriptedLedger) -> Expected {
+fn expected(seen: &ScriptedLedger, real: &ScriptedLedger) -> UpdateResult {
     let common = seen.changes.iter().zip(&real.changes).take_while(|(one, other)| one == other).count();
     let governors = &seen.settings.governors;
     let is_approval = |it: &SignedChange| {
@@ -77,20 +77,20 @@ fn expected(seen: &ScriptedLedger, real: &ScriptedLedger) -> Expected {
     };
     let new = &real.changes[common..];
     let first = if common == seen.changes.len() { Some(0) } else { new.iter().position(is_approval) };
-    let Some(first) = first else { return Expected::Unapproved };
+    let Some(first) = first else { return UpdateResult::Unapproved };
     let known = seen.head().head;
     let has_known_log = real.heads.iter().any(|it| (it.head.size, it.head.log_root) == (known.size, known.log_root));
     let recent = new[first..].iter().filter(|it| it.change.prepared_at >= known.log_time);
     match recent.filter_map(|it| Some(it.change.restored?.head.batch)).min() {
-        _ if real.heads.contains(seen.head()) => Expected::Continues,
-        Some(kept) if kept < known.batch => Expected::Restored(kept),
+        _ if real.heads.contains(seen.head()) => UpdateResult::Continues,
+        Some(kept) if kept < known.batch => UpdateResult::Restored(kept),
         // An approved restore to another branch loses nothing if that branch has every transaction that the member saw.
-        Some(_) if has_known_log && real.head().head.epoch >= known.epoch => Expected::Continues,
-        Some(_) | None => Expected::Conflict,
+        Some(_) if has_known_log && real.head().head.epoch >= known.epoch => UpdateResult::Continues,
+        Some(_) | None => UpdateResult::Conflict,
     }
 }
 
-struct Run {
+struct ModelRun {
     real: ScriptedLedger,
     seen: ScriptedLedger,
     backups: Vec<ScriptedLedger>,
@@ -99,7 +99,7 @@ struct Run {
     met: BTreeSet<String>,
 }
 
-impl Run {
+impl ModelRun {
     async fn take(&mut self, step: Step) {
         match step {
             Step::Transact(count) => self.real.transact(count),
@@ -113,22 +113,22 @@ impl Run {
                 self.real.restore(&self.backups[backup % self.backups.len()], is_signed.then_some(&present));
             }
             Step::Update => self.update().await,
-            Step::Lie(lie, place) => self.hear(lie, place).await,
+            Step::Forgery(lie, place) => self.hear(lie, place).await,
         }
     }
 
     async fn update(&mut self) {
         let (client, before) = (self.real.client(), self.trust.clone());
         let found = match self.trust.update(&client, Acceptance::default()).await.map(|update| update.continuity) {
-            Ok(Continuity::Proved) => Expected::Continues,
-            Ok(Continuity::Restored(kept)) => Expected::Restored(kept),
-            Err(TrustFault::Unapproved { .. }) => Expected::Unapproved,
-            Err(TrustFault::Conflict(_)) => Expected::Conflict,
+            Ok(Continuity::Proved) => UpdateResult::Continues,
+            Ok(Continuity::Restored(kept)) => UpdateResult::Restored(kept),
+            Err(TrustFault::Unapproved { .. }) => UpdateResult::Unapproved,
+            Err(TrustFault::Conflict(_)) => UpdateResult::Conflict,
             other => panic!("{other:?}"),
         };
         assert_eq!(found, expected(&self.seen, &self.real));
         self.met.insert(format!("{found:?}").chars().take_while(|sign| *sign != '(').collect());
-        if found >= Expected::Unapproved {
+        if found >= UpdateResult::Unapproved {
             assert_eq!((self.trust.keys(), self.trust.newest()), (before.keys(), before.newest()));
             let fingerprint = Fingerprint::of(&self.trust.cluster(), &self.real.settings);
             self.trust.update(&client, accepting(Some(fingerprint), true)).await.unwrap();
@@ -138,7 +138,7 @@ impl Run {
     }
 
     /// Asserts the invariants that must hold after every update.
-    async fn check(&self, left: &ScriptedLedger, found: Expected) {
+    async fn check(&self, left: &ScriptedLedger, found: UpdateResult) {
         let (trust, real) = (&self.trust, &self.real);
         assert_eq!((trust.keys(), trust.newest().head), (&LedgerKeys::of(&real.settings), real.head().head));
         assert_eq!(&Trust::from_text(&trust.to_text().unwrap()).unwrap(), trust);
@@ -156,13 +156,13 @@ impl Run {
                 assert_eq!(counts(trust, &real.signed_by(head, &signers)), !are_retired, "{head:?}");
             }
         }
-        if let Expected::Restored(kept) = found {
+        if let UpdateResult::Restored(kept) = found {
             let is_lost = |signed: &&SignedHead| signed.head.batch > kept && !real.heads.contains(signed);
             assert!(left.heads.iter().filter(is_lost).all(|lost| !counts(trust, lost)));
         }
     }
 
-    async fn hear(&mut self, lie: Lie, place: usize) {
+    async fn hear(&mut self, lie: Forgery, place: usize) {
         let Some(liar) = self.liar(lie, place) else { return };
         let real_keys = LedgerKeys::of(&self.real.settings);
         // The update can succeed, because it does not read again the changes that it has already applied.
@@ -173,35 +173,35 @@ impl Run {
             assert_eq!((misled.keys(), misled.newest()), (self.trust.keys(), self.trust.newest()), "{lie:?}");
             self.met.insert(format!("{lie:?}"));
         }
-        if expected(&self.seen, &self.real) < Expected::Unapproved {
+        if expected(&self.seen, &self.real) < UpdateResult::Unapproved {
             let mut beside = self.trust.clone();
             beside.update(&client_of(&[&liar, &self.real]), Acceptance::default()).await.unwrap();
             assert_eq!(beside.keys(), &real_keys, "{lie:?}");
         }
     }
 
-    fn liar(&self, lie: Lie, place: usize) -> Option<ScriptedLedger> {
+    fn liar(&self, lie: Forgery, place: usize) -> Option<ScriptedLedger> {
         let mut liar = self.real.forked();
         let (count, thieves) = (liar.changes.len(), Quorum::new(1, [liar.new_key()]));
         let mut theft = liar.prepare(|_, change| change.after.governors = thieves.clone());
         match lie {
-            Lie::Withhold => drop(liar.changes.remove(place % count)),
-            Lie::Repeat => liar.changes.push(liar.changes[place % count].clone()),
-            Lie::Reorder => liar.changes.get_mut(place % count..place % count + 2)?.reverse(),
-            Lie::NeverSubmitted => liar.changes.push(theft),
-            Lie::SignedByStrangers | Lie::SignedByOne => {
+            Forgery::Withhold => drop(liar.changes.remove(place % count)),
+            Forgery::Repeat => liar.changes.push(liar.changes[place % count].clone()),
+            Forgery::Reorder => liar.changes.get_mut(place % count..place % count + 2)?.reverse(),
+            Forgery::NeverSubmitted => liar.changes.push(theft),
+            Forgery::SignedByUnknownKeys | Forgery::SignedByOne => {
                 // Replace the last change, so that the epoch matches.
                 let last = liar.changes.pop()?.change;
                 (theft.change.epoch, theft.change.before) = (last.epoch, last.before.clone());
                 theft.signatures.clear();
                 liar.sign(&mut theft, &thieves);
-                if matches!(lie, Lie::SignedByOne) {
+                if matches!(lie, Forgery::SignedByOne) {
                     liar.sign(&mut theft, &Quorum::new(1, last.before.governors.keys));
                 }
                 liar.changes.push(theft);
             }
-            Lie::NoGovernors => (liar.settings.governors, liar.changes) = Default::default(),
-            Lie::OldChanges => {
+            Forgery::NoGovernors => (liar.settings.governors, liar.changes) = Default::default(),
+            Forgery::OldChanges => {
                 let old = &self.backups[place % self.backups.len()].changes;
                 liar.changes = Some(old.clone()).filter(|old| *old != liar.changes)?;
             }
@@ -218,7 +218,7 @@ fn a_trust_follows_exactly_what_its_governors_have_signed() {
         runtime.block_on(async {
             let real = ScriptedLedger::governed();
             let trust = Trust::fetch(&real.client(), None).await.unwrap();
-            let mut run = Run { seen: real.clone(), backups: vec![real.clone()], real, trust, met: BTreeSet::new() };
+            let mut run = ModelRun { seen: real.clone(), backups: vec![real.clone()], real, trust, met: BTreeSet::new() };
             for step in steps.into_iter().chain([Step::Update]) {
                 run.take(step).await;
             }

@@ -18,7 +18,7 @@ use ledger::signature::SigningKey;
 use ledger::{ClusterId, Hash, Head, LogTime, Party, Sequence, SignedHead};
 use proto::{Problem, ProblemKind, convert, wire};
 
-pub(super) const NAME: &str = "venue";
+pub(super) const LEDGER_NAME: &str = "venue";
 
 #[derive(Debug, Clone)]
 pub(super) struct ScriptedLedger {
@@ -61,7 +61,7 @@ impl ScriptedLedger {
 
     /// Creates a ledger whose changes need the signatures of two of three governors.
     pub(super) fn governed() -> Self {
-        let mut ledger = Self::new(NAME, 0);
+        let mut ledger = Self::new(LEDGER_NAME, 0);
         ledger.replace_governors();
         ledger
     }
@@ -223,9 +223,9 @@ fn subproof(old: usize, leaves: &[Hash], is_known: bool) -> Vec<Hash> {
     }
 }
 
-type Answer<T> = BoxFuture<'static, Result<T, Problem>>;
+type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
-fn refused<T: Send + 'static>(kind: ProblemKind) -> Answer<T> {
+fn refused<T: Send + 'static>(kind: ProblemKind) -> ResponseFuture<T> {
     ready(Err(Problem::new(kind, "not here"))).boxed()
 }
 
@@ -234,7 +234,7 @@ fn bytes(hash: &Hash) -> Bytes {
 }
 
 impl LedgerApi for ScriptedLedger {
-    fn get_cluster(&self, _request: wire::GetClusterRequest) -> Answer<wire::ClusterInfo> {
+    fn get_cluster(&self, _request: wire::GetClusterRequest) -> ResponseFuture<wire::ClusterInfo> {
         let info = wire::ClusterInfo {
             cluster: Bytes::copy_from_slice(ClusterId::of_name(self.name).as_bytes()),
             cluster_name: self.name.to_owned(),
@@ -244,17 +244,17 @@ impl LedgerApi for ScriptedLedger {
         ready(Ok(info)).boxed()
     }
 
-    fn get_head(&self, _request: wire::GetHeadRequest) -> Answer<wire::GetHeadResponse> {
+    fn get_head(&self, _request: wire::GetHeadRequest) -> ResponseFuture<wire::GetHeadResponse> {
         ready(Ok(wire::GetHeadResponse { signed_head: canonical_bytes(self.head()).into() })).boxed()
     }
 
-    fn get_governance(&self, request: wire::GetGovernanceRequest) -> Answer<wire::GetGovernanceResponse> {
+    fn get_governance(&self, request: wire::GetGovernanceRequest) -> ResponseFuture<wire::GetGovernanceResponse> {
         let skipped = request.first_change.map_or(usize::MAX, |first| usize::try_from(first - 1).unwrap());
         let changes = self.changes.iter().skip(skipped).take(4).map(|change| canonical_bytes(change).into()).collect();
         ready(Ok(wire::GetGovernanceResponse { status: canonical_bytes(&self.status()).into(), changes })).boxed()
     }
 
-    fn get_consistency(&self, request: wire::GetConsistencyRequest) -> Answer<wire::GetConsistencyResponse> {
+    fn get_consistency(&self, request: wire::GetConsistencyRequest) -> ResponseFuture<wire::GetConsistencyResponse> {
         let [old, new] = [request.old_size, request.new_size].map(|size| usize::try_from(size).unwrap());
         let Some(leaves) = self.leaves.get(..new) else { return refused(ProblemKind::NotFound) };
         if request.old_size < self.pruned_before {
@@ -265,27 +265,27 @@ impl LedgerApi for ScriptedLedger {
         ready(Ok(wire::GetConsistencyResponse { proof, old_root, new_root })).boxed()
     }
 
-    fn submit(&self, _request: wire::SubmitRequest) -> Answer<wire::SubmitResponse> {
+    fn submit(&self, _request: wire::SubmitRequest) -> ResponseFuture<wire::SubmitResponse> {
         refused(ProblemKind::Unsupported)
     }
 
-    fn submit_batches(&self) -> Answer<BatchStream> {
+    fn submit_batches(&self) -> ResponseFuture<BatchStream> {
         refused(ProblemKind::Unsupported)
     }
 
-    fn get_transaction(&self, _request: wire::GetTransactionRequest) -> Answer<wire::TransactionStatus> {
+    fn get_transaction(&self, _request: wire::GetTransactionRequest) -> ResponseFuture<wire::TransactionStatus> {
         refused(ProblemKind::Unsupported)
     }
 
-    fn get_receipt(&self, _request: wire::GetReceiptRequest) -> Answer<wire::GetReceiptResponse> {
+    fn get_receipt(&self, _request: wire::GetReceiptRequest) -> ResponseFuture<wire::GetReceiptResponse> {
         refused(ProblemKind::Unsupported)
     }
 
-    fn list_holdings(&self, _request: wire::ListHoldingsRequest) -> Answer<wire::ListHoldingsResponse> {
+    fn list_holdings(&self, _request: wire::ListHoldingsRequest) -> ResponseFuture<wire::ListHoldingsResponse> {
         refused(ProblemKind::Unsupported)
     }
 
-    fn watch_updates(&self, _request: wire::WatchUpdatesRequest) -> Answer<UpdateStream> {
+    fn watch_updates(&self, _request: wire::WatchUpdatesRequest) -> ResponseFuture<UpdateStream> {
         refused(ProblemKind::Unsupported)
     }
 }

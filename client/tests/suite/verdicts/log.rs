@@ -15,7 +15,7 @@ use ledger::{
     TransactionId, Unlock,
 };
 
-pub(super) const LEDGER: &str = "vectors";
+pub(super) const LEDGER_NAME: &str = "vectors";
 pub(super) const ALICE: u8 = 1;
 pub(super) const BOB: u8 = 2;
 pub(super) const BANK: u8 = 3;
@@ -38,7 +38,7 @@ pub(super) fn asset(symbol: &str, issuer: u8) -> AssetType {
 }
 
 pub(super) fn keys() -> FixedKeys {
-    let nodes = TrustedNodes { cluster: ClusterId::of_name(LEDGER), keys: NODES.map(party).into(), required: 2 };
+    let nodes = TrustedNodes { cluster: ClusterId::of_name(LEDGER_NAME), keys: NODES.map(party).into(), required: 2 };
     FixedKeys::new(nodes).with_provers(vec![party(PROVER)], 1)
 }
 
@@ -77,7 +77,7 @@ pub(super) fn spent(contract: Contract, index: u16) -> Input {
 pub(super) fn body(signers: &[u8], notes: Vec<Note>, intent: Intent) -> Body {
     let mut signers: Vec<Party> = signers.iter().copied().map(party).collect();
     signers.sort();
-    let (cluster, valid_until) = (ClusterId::of_name(LEDGER), LogTime::from_unix_millis(START_MS + 3_600_000));
+    let (cluster, valid_until) = (ClusterId::of_name(LEDGER_NAME), LogTime::from_unix_millis(START_MS + 3_600_000));
     Body { cluster, group: 0, valid_until, nonce: 0, seen_head: None, signers, notes, intent, atomic: None }
 }
 
@@ -140,7 +140,7 @@ pub(super) fn in_group(body: Body) -> Body {
 
 pub(super) fn description(asset: AssetType, decimals: u8, sequence: u64, nodes: &[u8]) -> SignedDescription {
     let described = AssetDescription { asset, name: format!("The {}", asset.symbol).parse().unwrap(), decimals };
-    let first = FirstDescription::new(ClusterId::of_name(LEDGER), 0, Sequence::new(sequence), described);
+    let first = FirstDescription::new(ClusterId::of_name(LEDGER_NAME), 0, Sequence::new(sequence), described);
     let signatures = nodes.iter().map(|node| first.sign(&key(*node))).collect();
     SignedDescription::new(first, signatures)
 }
@@ -151,23 +151,26 @@ pub(super) fn descriptions() -> Vec<SignedDescription> {
 
 /// Builds a proof file for `bodies` that includes the descriptions of both assets.
 pub(super) fn file(subject: Hash, bodies: &[Body]) -> ProofFile {
-    ProofFile::new(subject, HandLog::of(bodies).proofs(), descriptions())
+    ProofFile::new(subject, SyntheticLog::of(bodies).proofs(), descriptions())
 }
 
 /// The log position of the first supplied transaction. The rest follow at every second position, and each batch holds
 /// one transaction.
-pub(super) const FIRST: usize = 3;
-const SIZE: usize = 11;
+pub(super) const FIRST_POSITION: usize = 3;
+const LOG_SIZE: usize = 11;
 
-pub(super) struct HandLog {
+pub(super) struct SyntheticLog {
     pub(super) records: Vec<OutcomeRecord>,
     transactions: Vec<Transaction>,
 }
 
-impl HandLog {
+impl SyntheticLog {
     pub(super) fn of(bodies: &[Body]) -> Self {
         let record = |place: usize| {
-            let given = place.checked_sub(FIRST).filter(|after| after % 2 == 0).and_then(|after| bodies.get(after / 2));
+            let given = place
+                .checked_sub(FIRST_POSITION)
+                .filter(|after| after % 2 == 0)
+                .and_then(|after| bodies.get(after / 2));
             let place = u64::try_from(place).unwrap();
             OutcomeRecord {
                 sequence: Sequence::new(place),
@@ -185,18 +188,18 @@ impl HandLog {
                 };
             Transaction { body: body.clone(), signatures: body.signers.iter().map(signature).collect() }
         };
-        Self { records: (0..SIZE).map(record).collect(), transactions: bodies.iter().map(signed).collect() }
+        Self { records: (0..LOG_SIZE).map(record).collect(), transactions: bodies.iter().map(signed).collect() }
     }
 
     /// Returns a proof of each transaction. The first proof's head is newer than its attestation, the second's is
     /// older, and the third's has the same log size.
     pub(super) fn proofs(&self) -> Vec<TransactionProof> {
-        let sizes = [(SIZE, 4), (6, 9), (8, 8)];
+        let sizes = [(LOG_SIZE, 4), (6, 9), (8, 8)];
         let proof = |(number, transaction): (usize, &Transaction)| {
-            let (place, (size, attested)) = (FIRST + 2 * number, sizes[number]);
+            let (place, (size, attested)) = (FIRST_POSITION + 2 * number, sizes[number]);
             let leaves = self.leaves(size);
             let head = Head {
-                cluster: ClusterId::of_name(LEDGER),
+                cluster: ClusterId::of_name(LEDGER_NAME),
                 group: 0,
                 batch: self.frontier(size).batch,
                 size: self.frontier(size).next,
@@ -227,7 +230,7 @@ impl HandLog {
         let (before, after) = (self.frontier(from), self.frontier(until));
         let statement = Statement {
             version: ATTESTATION_VERSION,
-            cluster: ClusterId::of_name(LEDGER),
+            cluster: ClusterId::of_name(LEDGER_NAME),
             group: 0,
             first_batch: before.batch + 1,
             last_batch: after.batch,

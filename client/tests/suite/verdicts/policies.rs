@@ -18,7 +18,7 @@ const HSM: u8 = 0;
 // ECDSA is randomised, so the P-256 signature of `payment` is hard-coded, in its low-S and high-S forms. OpenSSL
 // generated it with the private scalar 7.
 const P256_KEY: &str = "p256:028e533b6fa0bf7b4625bb30667c01fb607ef9f8b8a80fef5b300628703187b2a3";
-const R: &str = "b95fbfa7d0102371f5cc03f493ba8ad2219b942d80d6f9b46fe02565a5f9765f";
+const SIGNATURE_R: &str = "b95fbfa7d0102371f5cc03f493ba8ad2219b942d80d6f9b46fe02565a5f9765f";
 const LOW_S: &str = "3c56e88548374087d9b5ba3116e17a3cf2961b647f2288fa611b8a1eb6dc3b30";
 const HIGH_S: &str = "c3a91779b7c8bf79264a45cee91e85c2ca50df4927f5158a929e40a44586ea21";
 
@@ -44,7 +44,7 @@ fn first_id() -> PolicyId {
 fn paid(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatement)) -> ProofFile {
     let message = authorization_message(&payment().id(), None, &party(ALICE), &id);
     let sign = |&name: &u8| match name {
-        HSM => Signature::from_bytes(hex::decode([R, LOW_S].concat()).unwrap().try_into().unwrap()),
+        HSM => Signature::from_bytes(hex::decode([SIGNATURE_R, LOW_S].concat()).unwrap().try_into().unwrap()),
         _ => key(name).sign(&message),
     };
     let signatures = signers.iter().map(|name| (public_key(*name), sign(name))).collect();
@@ -59,7 +59,7 @@ fn paid(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatem
         attempts: 0,
         pending: None,
     };
-    let identity = LedgerIdentity { cluster: ClusterId::of_name(LEDGER), group: 0 };
+    let identity = LedgerIdentity { cluster: ClusterId::of_name(LEDGER_NAME), group: 0 };
     let mut statement = PolicyStatement::new(identity, party(ALICE), &state, Sequence::new(4));
     change(&mut statement);
     let signatures = nodes.iter().map(|node| statement.sign(&key(*node))).collect();

@@ -24,7 +24,7 @@ use crate::support::{ClientFixture, quantity, symbol};
 
 /// The Python verifier's checks, identified by their error messages. If any check is skipped, Python accepts a file
 /// that Rust refuses.
-const CHECKS: [&str; 28] = [
+const PYTHON_CHECKS: [&str; 28] = [
     "bytes follow the end",
     "a member is there twice",
     "another check_with",
@@ -60,7 +60,7 @@ const CHECKS: [&str; 28] = [
 async fn the_python_verifier_agrees_on_true_and_spoiled_files() {
     let (fresh_trust, fresh) = fresh_proofs().await;
     verifying_once(|| {
-        let mut both = Verifiers::start(Trusted::of_vectors());
+        let mut both = Verifiers::start(TrustedKeys::of_vectors());
         compare_vectors(&mut both);
         compare_points_of_small_order(&mut both);
         for name in ["paid", "paid-hexadecimal", "settled-bytes"] {
@@ -98,7 +98,7 @@ fn compare_vectors(both: &mut Verifiers) {
     }
     both.trusted.ledger = "another";
     assert_eq!(both.compare("a true file of another ledger", paid.as_bytes()), None);
-    both.trusted.ledger = LEDGER;
+    both.trusted.ledger = LEDGER_NAME;
 }
 
 /// Compares the verifiers where Ed25519 libraries deviate from ZIP-215: every encoding of a small-order point as the
@@ -223,12 +223,12 @@ fn change_what_parties_sign(both: &mut Verifiers) {
     for body in bodies {
         let named = |signer: &Party| [ALICE, BOB, MALLORY].into_iter().find(|name| party(*name) == *signer).unwrap();
         let signers: Vec<_> = body.signers.iter().map(named).collect();
-        let (mut log, encoded) = (HandLog::of(std::slice::from_ref(&body)), canonical_bytes(&body));
+        let (mut log, encoded) = (SyntheticLog::of(std::slice::from_ref(&body)), canonical_bytes(&body));
         let (content, no_group) = encoded.split_at(encoded.len() - 1);
         for (place, content) in spoiled_thrice(content) {
             let id = TransactionId::from_bytes(tagged_hash(b"seriatim body...", &[&content]));
             let signatures: Vec<_> = signers.iter().map(|it| key(*it).sign(&transaction_message(&id, None))).collect();
-            log.records[FIRST].transaction = id;
+            log.records[FIRST_POSITION].transaction = id;
             let mut proofs = log.proofs();
             proofs[0].transaction = [&content, no_group, &canonical_bytes(&signatures)].concat();
             proofs[0].attestations.clear();
@@ -243,7 +243,7 @@ fn change_what_parties_sign(both: &mut Verifiers) {
 fn compare_released_proofs(both: &mut Verifiers) {
     let released = |name: &str| std::fs::read_to_string(path("cli/tests/verdicts").join(name)).unwrap();
     let attestation: Value = serde_json::from_str(&released("attestation.json")).unwrap();
-    both.trusted = Trusted {
+    both.trusted = TrustedKeys {
         ledger: "dev",
         nodes: released("node-keys.txt").split([',', '\n']).filter_map(|key| key.parse().ok()).collect(),
         nodes_required: 2,
@@ -261,7 +261,7 @@ fn compare_released_proofs(both: &mut Verifiers) {
 
 /// Collects proofs of a payment, a proposal, its settlement and an issuance through the SDK, each with its expected
 /// verdict.
-async fn fresh_proofs() -> (Trusted, Vec<(&'static str, String)>) {
+async fn fresh_proofs() -> (TrustedKeys, Vec<(&'static str, String)>) {
     let fixture = ClientFixture::new().await;
     let ClientFixture { ledger, client, bank, alice, bob } = &fixture;
     assert!(bank.describe(symbol("USD"), "US dollar".parse().unwrap(), 2).await.unwrap().is_committed());
@@ -278,7 +278,7 @@ async fn fresh_proofs() -> (Trusted, Vec<(&'static str, String)>) {
     let settled = client.terms_proof(&terms.id()).await;
     let rotated = paid_between_rotations(client).await;
     let files = [("settled", paid), ("proposed", proposed), ("settled", settled), ("settled", rotated)];
-    let trusted = Trusted {
+    let trusted = TrustedKeys {
         ledger: "world",
         nodes: vec![ledger.node_key()],
         nodes_required: 1,
@@ -320,7 +320,7 @@ fn vector(name: &str) -> Vec<u8> {
     std::fs::read(path("docs/proof-vectors").join(name)).unwrap()
 }
 
-struct Trusted {
+struct TrustedKeys {
     ledger: &'static str,
     nodes: Vec<Party>,
     nodes_required: usize,
@@ -328,10 +328,10 @@ struct Trusted {
     provers_required: usize,
 }
 
-impl Trusted {
+impl TrustedKeys {
     fn of_vectors() -> Self {
         let (nodes, provers) = (NODES.map(party).into(), vec![party(PROVER)]);
-        Self { ledger: LEDGER, nodes, nodes_required: 2, provers, provers_required: 1 }
+        Self { ledger: LEDGER_NAME, nodes, nodes_required: 2, provers, provers_required: 1 }
     }
 
     fn for_rust(&self) -> FixedKeys {
@@ -355,7 +355,7 @@ impl Trusted {
 struct Verifiers {
     python: Child,
     answers: BufReader<ChildStdout>,
-    trusted: Trusted,
+    trusted: TrustedKeys,
     /// Whether Python may accept files that break rules which the specification lets a verifier leave to the
     /// validators.
     may_break_other_rules: bool,
@@ -366,14 +366,14 @@ struct Verifiers {
 }
 
 impl Verifiers {
-    fn start(trusted: Trusted) -> Self {
+    fn start(trusted: TrustedKeys) -> Self {
         let found = Command::new(path("desk/tests/outside/run")).arg("interpreter").output().unwrap();
         assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
         let mut python = Command::new(str::from_utf8(&found.stdout).unwrap().trim());
         python.arg(path("client/tests/python/serve.py")).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut python = python.spawn().unwrap();
         let answers = BufReader::new(python.stdout.take().unwrap());
-        let never_needed = CHECKS.into();
+        let never_needed = PYTHON_CHECKS.into();
         Self { python, answers, trusted, may_break_other_rules: false, never_needed, compared: 0, accepted: 0 }
     }
 

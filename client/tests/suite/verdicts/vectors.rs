@@ -88,8 +88,8 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     cosigned.signers.push(small_order_party());
     cosigned.signers.sort();
     let at_once = body(&[ALICE, BOB], Vec::new(), Intent::Command(Command::Settle { terms: swap() }));
-    let mut chosen = HandLog::of(&[at_once]);
-    chosen.records[FIRST].outcome = RecordedOutcome::Committed { chosen: vec![OutputId::from_bytes([5; 32])] };
+    let mut chosen = SyntheticLog::of(&[at_once]);
+    chosen.records[FIRST_POSITION].outcome = RecordedOutcome::Committed { chosen: vec![OutputId::from_bytes([5; 32])] };
     let wide = paid().to_json().replace('\n', "\r\n");
     let wide = [0xFEFF].into_iter().chain(wide.encode_utf16()).flat_map(u16::to_le_bytes).collect();
     let lines: Vec<String> = bytes_of(&paid()).chunks(30).map(hex::encode_upper).collect();
@@ -160,8 +160,8 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 /// message, and the file content.
 fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
     let usd = asset("USD", BANK);
-    let mut failed = HandLog::of(&[payment()]);
-    failed.records[FIRST].outcome = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
+    let mut failed = SyntheticLog::of(&[payment()]);
+    failed.records[FIRST_POSITION].outcome = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
     let stolen = Movements {
         inputs: vec![spent(position(ALICE, usd, 9), 0)],
         outputs: vec![position(BOB, usd, 9)],
@@ -330,7 +330,7 @@ fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
         files.push((format!("invalid-{name}.proof"), content));
     }
     let index = json!({
-        "ledger": LEDGER,
+        "ledger": LEDGER_NAME,
         "node_keys": NODES.map(|node| party(node).to_string()),
         "nodes_required": 2,
         "prover_keys": [party(PROVER).to_string()],

@@ -12,30 +12,30 @@ use std::sync::Arc;
 use ledger::ClusterId;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 
-use super::{CopyFault, DOMAIN, ReplayCopy};
+use super::{CopyFault, HASH_DOMAIN, ReplayCheckpoint};
 use crate::archive::{Archive, Fact, HistoryHorizon};
 use crate::{Frontier, Replay};
 
 /// The magic bytes that start a complete, framed checkpoint.
-const WHOLE: &[u8; 16] = b"seriatim copy 2\n";
+const COMPLETE_MAGIC: &[u8; 16] = b"seriatim copy 2\n";
 /// The magic bytes that start an [`InMemoryCheckpoint`] that cannot be restored without its archive.
-const PARTIAL: &[u8; 16] = b"seriatim part 2\n";
-const FRAME_FACTS: usize = 200_000;
+const PARTIAL_MAGIC: &[u8; 16] = b"seriatim part 2\n";
+const FACTS_PER_FRAME: usize = 200_000;
 
 /// A checkpoint of a replay's in-memory state. Restoring the replay also requires the archive's content from the same
 /// point in time.
 #[derive(Debug, Clone)]
-pub struct MemoryCopy {
-    copy: ReplayCopy,
+pub struct InMemoryCheckpoint {
+    copy: ReplayCheckpoint,
     needs_archive: bool,
 }
 
-impl MemoryCopy {
+impl InMemoryCheckpoint {
     /// Takes a checkpoint of the replay's in-memory state. Returns `None` if the replay is in the middle of a batch.
     #[must_use]
     pub fn of(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
-        let copy = ReplayCopy { cluster, group, snapshot: replay.snapshot_of_memory()? };
+        let copy = ReplayCheckpoint { cluster, group, snapshot: replay.snapshot_of_memory()? };
         Some(Self { copy, needs_archive: replay.archive().is_some() })
     }
 
@@ -56,7 +56,7 @@ impl MemoryCopy {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let bytes = self.copy.to_bytes();
-        if self.needs_archive { [PARTIAL.as_slice(), &bytes].concat() } else { bytes }
+        if self.needs_archive { [PARTIAL_MAGIC.as_slice(), &bytes].concat() } else { bytes }
     }
 
     /// The inverse of [`Self::to_bytes`].
@@ -64,8 +64,8 @@ impl MemoryCopy {
     /// # Errors
     /// The bytes are not a valid in-memory checkpoint.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
-        let part = bytes.strip_prefix(PARTIAL);
-        Ok(Self { copy: ReplayCopy::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
+        let part = bytes.strip_prefix(PARTIAL_MAGIC);
+        Ok(Self { copy: ReplayCheckpoint::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
     }
 
     /// Restores the replay. `archive` must have the content that it had when the checkpoint was taken.
@@ -87,13 +87,13 @@ impl MemoryCopy {
     /// # Errors
     /// If the archive or the writer fails.
     pub fn write_with(&self, archive: &dyn Archive, mut out: impl Write) -> io::Result<()> {
-        out.write_all(WHOLE)?;
+        out.write_all(COMPLETE_MAGIC)?;
         let mut frames = FrameChain::default();
         frames.write(&mut out, &self.copy.to_bytes())?;
         let horizon = HistoryHorizon::of(&self.copy.snapshot.kept);
         let mut facts = archive.facts().filter(|fact| fact.as_ref().map_or(true, |fact| horizon.includes(fact))).fuse();
         loop {
-            let part: Vec<Fact> = facts.by_ref().take(FRAME_FACTS).collect::<io::Result<_>>()?;
+            let part: Vec<Fact> = facts.by_ref().take(FACTS_PER_FRAME).collect::<io::Result<_>>()?;
             if part.is_empty() {
                 return frames.write(&mut out, &[]);
             }
@@ -107,7 +107,7 @@ impl MemoryCopy {
 /// # Errors
 /// If the replay is inside a batch, or its archive or the writer fails.
 pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
-    let memory = MemoryCopy::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
+    let memory = InMemoryCheckpoint::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
     match replay.archive() {
         Some(archive) => memory.write_with(archive, out),
         None => out.write_all(&memory.to_bytes()),
@@ -118,29 +118,29 @@ pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
 ///
 /// # Errors
 /// The reader or the archive fails. If the checkpoint is invalid, the error wraps a [`CopyFault`].
-pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<MemoryCopy> {
+pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<InMemoryCheckpoint> {
     let mut needs_archive = false;
     let copy = parse(source, |facts| {
         needs_archive = true;
         archive.add(&facts, HistoryHorizon::default())
     })?;
-    Ok(MemoryCopy { copy, needs_archive })
+    Ok(InMemoryCheckpoint { copy, needs_archive })
 }
 
 pub(super) fn parse(
     mut source: impl Read,
     mut take: impl FnMut(Vec<Fact>) -> io::Result<()>,
-) -> io::Result<ReplayCopy> {
+) -> io::Result<ReplayCheckpoint> {
     let mut bytes = read_exactly(&mut source, 16)?;
-    if bytes == PARTIAL {
+    if bytes == PARTIAL_MAGIC {
         return Err(CopyFault::Partial.into());
     }
-    if bytes != WHOLE {
+    if bytes != COMPLETE_MAGIC {
         source.read_to_end(&mut bytes)?;
-        return Ok(ReplayCopy::decode(&bytes)?);
+        return Ok(ReplayCheckpoint::decode(&bytes)?);
     }
     let mut frames = FrameChain::default();
-    let copy = ReplayCopy::decode(&frames.read(&mut source)?)?;
+    let copy = ReplayCheckpoint::decode(&frames.read(&mut source)?)?;
     loop {
         let content = frames.read(&mut source)?;
         if content.is_empty() {
@@ -156,14 +156,14 @@ struct FrameChain([u8; 32]);
 
 impl FrameChain {
     fn write(&mut self, out: &mut impl Write, content: &[u8]) -> io::Result<()> {
-        self.0 = tagged_hash(DOMAIN, &[&self.0, content]);
+        self.0 = tagged_hash(HASH_DOMAIN, &[&self.0, content]);
         [&canonical_bytes(&content.len()), content, &self.0].into_iter().try_for_each(|bytes| out.write_all(bytes))
     }
 
     fn read(&mut self, source: &mut impl Read) -> io::Result<Vec<u8>> {
         let length = borsh::from_slice(&read_exactly(source, 8)?)?;
         let content = read_exactly(source, length)?;
-        self.0 = tagged_hash(DOMAIN, &[&self.0, &content]);
+        self.0 = tagged_hash(HASH_DOMAIN, &[&self.0, &content]);
         if read_exactly(source, 32)? == self.0 { Ok(content) } else { Err(CopyFault::Damaged.into()) }
     }
 }

@@ -13,7 +13,7 @@ use ledger::policy::{
 use super::BatchTime;
 
 /// The permitted recovery delays in milliseconds: one second to 365 days.
-const DELAYS_MS: RangeInclusive<u64> = 1_000..=31_536_000_000;
+const RECOVERY_DELAY_RANGE_MS: RangeInclusive<u64> = 1_000..=31_536_000_000;
 
 /// The result of checking a policy rule. The error describes the rule that was broken.
 type RuleResult = Result<(), &'static str>;
@@ -23,7 +23,7 @@ pub(crate) fn is_valid(policy: &Policy) -> bool {
     let is_reachable = |quorum: &Quorum| quorum.threshold > 0 && usize::from(quorum.threshold) <= quorum.keys.len();
     quorums(policy).all(|quorum| is_reachable(quorum) && quorum.keys.len() <= KEYS_MAX)
         && policy.readers.len() <= KEYS_MAX
-        && policy.recovery.iter().all(|recovery| DELAYS_MS.contains(&recovery.delay_ms))
+        && policy.recovery.iter().all(|recovery| RECOVERY_DELAY_RANGE_MS.contains(&recovery.delay_ms))
         && keys(policy).into_iter().all(PublicKey::is_valid)
 }
 

@@ -10,12 +10,12 @@ use ledger::{
     TransactionId, Unlock,
 };
 
-use crate::commands::{self, Held};
+use crate::commands::{self, HeldPosition};
 use crate::counts::to_u16;
 use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedIndex};
 use crate::notes;
 use crate::rules;
-use crate::state::{History, HoldingBefore, HoldingChanges, ReplayState, held};
+use crate::state::{HistoryCoverage, HoldingChanges, HoldingUndo, ReplayState, held};
 use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// Whether the transaction is a command.
@@ -69,21 +69,21 @@ impl TouchedSlots {
 }
 
 /// The tentative outcome of one member of an atomic group.
-enum MemberProgress {
+enum MemberOutcome {
     Committed { chosen: Vec<OutputId> },
     Rejected(Rejection),
 }
 
 /// The changes needed to roll back the tentative effects of an atomic group.
 #[derive(Default)]
-struct Undo {
+struct UndoLog {
     fates: Vec<(usize, Fate)>,
-    holdings: Vec<HoldingBefore>,
+    holdings: Vec<HoldingUndo>,
     settled: Vec<TermsId>,
 }
 
 /// Executes a chunk's transactions serially, and tracks the current state of each touched output.
-pub(super) struct Pass<'a> {
+pub(super) struct ChunkExecutor<'a> {
     chunk: &'a Chunk,
     state: &'a ReplayState,
     index: TouchedIndex<'a>,
@@ -94,10 +94,10 @@ pub(super) struct Pass<'a> {
     /// Terms that have settled in the chunk so far, with the transactions that settled them.
     settled: BTreeMap<TermsId, TransactionId>,
     /// Buffers of the last transaction, to be reused.
-    spare: (Vec<usize>, Undo),
+    spare: (Vec<usize>, UndoLog),
 }
 
-impl<'a> Pass<'a> {
+impl<'a> ChunkExecutor<'a> {
     pub(super) fn over(chunk: &'a Chunk, state: &'a ReplayState) -> Result<Self, Finding> {
         let index = TouchedIndex::of(&chunk.touched).map_err(|position| {
             let counterexample = Counterexample::new(Invariant::Completeness, "an output is listed twice");
@@ -117,7 +117,7 @@ impl<'a> Pass<'a> {
             has_commands,
             changes: HoldingChanges::default(),
             settled: BTreeMap::new(),
-            spare: (Vec::new(), Undo::default()),
+            spare: (Vec::new(), UndoLog::default()),
         })
     }
 
@@ -142,20 +142,20 @@ impl<'a> Pass<'a> {
         let slots: Vec<TouchedSlots> =
             unit.clone().map(|place| self.slots(self.entry(place), Vec::new())).collect::<Result<_, _>>()?;
         let mut mismatch = Vec::with_capacity(slots.len());
-        let mut members: Vec<MemberProgress> = Vec::with_capacity(slots.len());
-        let mut undo = Undo::default();
+        let mut members: Vec<MemberOutcome> = Vec::with_capacity(slots.len());
+        let mut undo = UndoLog::default();
         for (place, slots) in unit.clone().zip(&slots) {
             let entry = self.entry(place);
             mismatch.push(self.first_mismatch(entry, slots));
-            let failed = matches!(members.last(), Some(MemberProgress::Rejected(_)));
+            let failed = matches!(members.last(), Some(MemberOutcome::Rejected(_)));
             if failed || barred_by.is_some() {
                 continue;
             }
             match self.judge(entry, slots, &mut undo) {
-                Ok(chosen) => members.push(MemberProgress::Committed { chosen }),
+                Ok(chosen) => members.push(MemberOutcome::Committed { chosen }),
                 Err(reason) => {
                     self.restore(std::mem::take(&mut undo));
-                    members.push(MemberProgress::Rejected(reason));
+                    members.push(MemberOutcome::Rejected(reason));
                 }
             }
         }
@@ -192,7 +192,7 @@ impl<'a> Pass<'a> {
     fn check_decidable(&self, unit: &Range<usize>) -> Result<(), Finding> {
         let undone = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
         let mut members = unit.clone().map(|place| self.entry(place));
-        if self.state.history() == History::Claimed && unit.len() > 1 && members.any(undone) {
+        if self.state.history() == HistoryCoverage::Claimed && unit.len() > 1 && members.any(undone) {
             let message = "a group with commands failed: what they found needs the state before".to_owned();
             return Err(Finding::Inconclusive(message));
         }
@@ -234,14 +234,14 @@ impl<'a> Pass<'a> {
             let sequenced =
                 self.state.sequence_of(member).is_some() || earlier.iter().any(|entry| entry.id() == *member);
             match self.state.history() {
-                History::Whole if !sequenced => {
+                HistoryCoverage::Complete if !sequenced => {
                     return Err(wrong(format!("member {member} of group {group} is missing and has no place")));
                 }
-                History::SinceSnapshot if !sequenced => {
+                HistoryCoverage::SinceSnapshot if !sequenced => {
                     let message = format!("whether {member} had a place before the snapshot is not known");
                     return Err(Finding::Inconclusive(message));
                 }
-                History::Whole | History::SinceSnapshot | History::Claimed => {}
+                HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot | HistoryCoverage::Claimed => {}
             }
         }
         Ok(all.iter().position(|member| !here.contains(member)).map(to_u16))
@@ -323,7 +323,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Executes one transaction. Either all of its effects are applied, or none.
-    fn judge(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut Undo) -> Result<Vec<OutputId>, Rejection> {
+    fn judge(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) -> Result<Vec<OutputId>, Rejection> {
         if !(entry.received.transaction().body.notes.is_empty() || self.state.may_have_notes()) {
             return Err(Rejection::Malformed {});
         }
@@ -402,11 +402,11 @@ impl<'a> Pass<'a> {
         } else {
             matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
         };
-        (self.state.history() == History::Claimed && is_its_own).then(|| reason.clone())
+        (self.state.history() == HistoryCoverage::Claimed && is_its_own).then(|| reason.clone())
     }
 
     /// Checks that terms settle and notes are committed only once, and records those of this transaction.
-    fn judge_terms(&mut self, entry: &Entry, undo: &mut Undo) -> Result<(), Rejection> {
+    fn judge_terms(&mut self, entry: &Entry, undo: &mut UndoLog) -> Result<(), Rejection> {
         if let Some(reason) = self.settled_as_claimed(entry) {
             return Err(reason);
         }
@@ -439,9 +439,9 @@ impl<'a> Pass<'a> {
         entry: &Entry,
         command: &Command,
         slots: &TouchedSlots,
-        undo: &mut Undo,
+        undo: &mut UndoLog,
     ) -> Result<Vec<OutputId>, Rejection> {
-        if let (History::Claimed, RecordedOutcome::Rejected(reason)) = (self.state.history(), &entry.outcome)
+        if let (HistoryCoverage::Claimed, RecordedOutcome::Rejected(reason)) = (self.state.history(), &entry.outcome)
             && matches!(reason, Rejection::InsufficientFunds { .. } | Rejection::TooFragmented { .. })
         {
             // The chunk lists only the outputs that it touches, so the claim of insufficient funds is assumed to be
@@ -466,7 +466,7 @@ impl<'a> Pass<'a> {
 
     /// Applies the effects of a command that the evidence does not list. If a later member makes the atomic group fail,
     /// the members in between can still observe these effects.
-    fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[Held], undo: &mut Undo) {
+    fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[HeldPosition], undo: &mut UndoLog) {
         for held in chosen {
             match self.by_id.get(&held.id).copied() {
                 Some(slot) => self.set(slot, Fate::Spent { by: entry.id() }, undo),
@@ -486,7 +486,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn apply(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut Undo) {
+    fn apply(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) {
         for slot in slots.inputs() {
             self.set(*slot, Fate::Spent { by: entry.id() }, undo);
         }
@@ -495,7 +495,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn set(&mut self, slot: usize, fate: Fate, undo: &mut Undo) {
+    fn set(&mut self, slot: usize, fate: Fate, undo: &mut UndoLog) {
         let Some(place) = self.fates.get_mut(slot) else { return };
         undo.fates.push((slot, std::mem::replace(place, fate)));
         if let Some(held) = self.chunk.touched.get(slot).filter(|_| self.has_commands).and_then(held) {
@@ -503,7 +503,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn restore(&mut self, undo: Undo) {
+    fn restore(&mut self, undo: UndoLog) {
         for (slot, fate) in undo.fates.into_iter().rev() {
             if let Some(place) = self.fates.get_mut(slot) {
                 *place = fate;
@@ -600,22 +600,22 @@ impl<'a> Pass<'a> {
 }
 
 /// Returns the outcomes of an atomic group's members, which are either all committed or all rejected.
-fn outcomes(members: Vec<MemberProgress>, count: usize, barred_by: Option<u16>) -> Vec<RecordedOutcome> {
+fn outcomes(members: Vec<MemberOutcome>, count: usize, barred_by: Option<u16>) -> Vec<RecordedOutcome> {
     if let Some(member) = barred_by {
         return vec![RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member }); count];
     }
     let culprit = members.len().saturating_sub(1);
     match members.last() {
-        Some(MemberProgress::Rejected(reason)) => {
+        Some(MemberOutcome::Rejected(reason)) => {
             let others = Rejection::GroupMemberRejected { member: to_u16(culprit), code: reason.code() };
             let outcome = |place: usize| if place == culprit { reason.clone() } else { others.clone() };
             (0..count).map(|place| RecordedOutcome::Rejected(outcome(place))).collect()
         }
-        Some(MemberProgress::Committed { .. }) | None => members
+        Some(MemberOutcome::Committed { .. }) | None => members
             .into_iter()
             .filter_map(|member| match member {
-                MemberProgress::Committed { chosen } => Some(RecordedOutcome::Committed { chosen }),
-                MemberProgress::Rejected(_) => None,
+                MemberOutcome::Committed { chosen } => Some(RecordedOutcome::Committed { chosen }),
+                MemberOutcome::Rejected(_) => None,
             })
             .collect(),
     }

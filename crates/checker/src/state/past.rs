@@ -2,10 +2,10 @@
 
 use ledger::{Origin, OutputId, Sequence};
 
-use super::{History, OutputRow, ReplayState, RowFate, TransactionRow};
-use crate::archive::{ArchiveLink, Fact, FactKey, HistoryHorizon};
+use super::{HistoryCoverage, OutputRow, ReplayState, RowFate, TransactionRow};
+use crate::archive::{ArchiveHandle, Fact, FactKey, HistoryHorizon};
 use crate::evidence::Fate;
-use crate::hashing::NameMap;
+use crate::hashing::IdMap;
 use crate::retention::ReplayedHistory;
 
 impl ReplayState {
@@ -31,7 +31,7 @@ impl ReplayState {
         winners.retain(|row| self.remembered_winner(*row).is_some());
         winners.sort_unstable();
         let (names, outputs) = (std::mem::take(&mut self.names), std::mem::take(&mut self.outputs));
-        let empty = NameMap::with_hasher(self.transactions.hasher().clone());
+        let empty = IdMap::with_hasher(self.transactions.hasher().clone());
         let transactions = std::mem::replace(&mut self.transactions, empty);
         let of = |row: &TransactionRow| outputs.range(row.places());
         let mut moved: Vec<Option<u32>> = Vec::with_capacity(names.len());
@@ -39,11 +39,11 @@ impl ReplayState {
             let row = transactions.get(name).copied();
             let stays = row.filter(|row| {
                 row.sequence.is_some_and(|sequence| sequence >= first)
-                    || of(row).any(|output| matches!(output.fate, RowFate::Live(_)))
+                    || of(row).any(|output| matches!(output.fate, RowFate::Unspent(_)))
             });
             let has_won = row.filter(|row| winners.binary_search(&row.row).is_ok());
             let stays = stays.or(has_won.map(|row| TransactionRow { outputs: 0, ..row }));
-            moved.push(stays.map(|row| self.add_row(*name, row.sequence, row.outputs, RowFate::Void).row));
+            moved.push(stays.map(|row| self.add_row(*name, row.sequence, row.outputs, RowFate::NotCreated).row));
         }
         for name in names.iter() {
             let (Some(row), Some(here)) = (transactions.get(name), self.transactions.get(name)) else { continue };
@@ -54,8 +54,8 @@ impl ReplayState {
                         let by = usize::try_from(by).ok().and_then(|by| *moved.get(by)?);
                         by.map_or(RowFate::Unknown, RowFate::Spent)
                     }
-                    RowFate::Spent(_) => RowFate::Void,
-                    fate @ (RowFate::Void | RowFate::Unknown | RowFate::Live(_)) => fate,
+                    RowFate::Spent(_) => RowFate::NotCreated,
+                    fate @ (RowFate::NotCreated | RowFate::Unknown | RowFate::Unspent(_)) => fate,
                 };
                 if let Some(slot) = self.outputs.get_mut(slot) {
                     *slot = OutputRow { id: output.id, fate };
@@ -103,9 +103,10 @@ impl ReplayState {
     /// the number of rows that stayed in memory last time, which amortises the cost of rebuilding them.
     pub(crate) fn archive_if_due(&mut self) {
         let is_due =
-            |link: &&ArchiveLink| self.rows().saturating_sub(link.live_rows) >= link.recent_rows.max(link.live_rows);
+            |link: &&ArchiveHandle| self.rows().saturating_sub(link.live_rows) >= link.recent_rows.max(link.live_rows);
         // An archive cannot represent unknown states, so only a complete history is archived.
-        let Some(link) = self.archive.as_ref().filter(is_due).filter(|_| self.history == History::Whole) else {
+        let Some(link) = self.archive.as_ref().filter(is_due).filter(|_| self.history == HistoryCoverage::Complete)
+        else {
             return;
         };
         if link.checked(link.archive.add(&self.facts(), self.horizon())).is_none() {

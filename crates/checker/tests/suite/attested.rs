@@ -1,7 +1,7 @@
 //! Tests the verification of attestations: signatures, chains, m-of-n agreement, and replay of the evidence.
 
 use checker::attestation::{AttestationFault, Findings, ProofStatistics, Versions, verify_agreement, verify_chain};
-use checker::collect::Testimony;
+use checker::collect::BatchClaims;
 use checker::state::Snapshot;
 use checker::{Attestation, CHECKER_VERSION, Chunk, Finding, Frontier, Replay, Statement, Verdict};
 use ledger::entry::ConfigurationChange;
@@ -9,7 +9,7 @@ use ledger::protocol::Protocol;
 use ledger::{Contract, Hash, Origin, OutputId, Party, RecordedOutcome, Rejection, Sequence, TransactionId};
 
 use crate::fixture;
-use crate::sample_history::{Scene, batch_chunks};
+use crate::sample_history::{SampleHistory, batch_chunks};
 use crate::support::{identity, key};
 
 fn findings(chunks: &[Chunk], predecessor: Hash) -> Findings {
@@ -24,7 +24,7 @@ fn findings(chunks: &[Chunk], predecessor: Hash) -> Findings {
 }
 
 /// Builds a chain with one attestation for each batch of the sample history.
-fn chain(scene: &Scene, prover: &str) -> (Vec<Attestation>, Vec<Vec<Chunk>>) {
+fn chain(scene: &SampleHistory, prover: &str) -> (Vec<Attestation>, Vec<Vec<Chunk>>) {
     let mut predecessor = Attestation::NONE;
     let batches: Vec<Vec<Chunk>> = (0..3).map(|batch| batch_chunks(scene, batch)).collect();
     let attest = |chunks: &Vec<Chunk>| {
@@ -41,7 +41,7 @@ fn trusted() -> Vec<Party> {
 
 #[test]
 fn a_chain_with_its_evidence_leads_from_genesis_to_the_last_head() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let (chain, batches) = chain(&scene, "one");
     let end = verify_chain(&chain, &trusted(), &Frontier::genesis(), Attestation::NONE).unwrap();
     assert!(end.agrees_with(&scene.testimonies[2].head));
@@ -56,7 +56,7 @@ fn a_chain_with_its_evidence_leads_from_genesis_to_the_last_head() {
 
 #[test]
 fn a_broken_chain_is_rejected() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let (mut links, _) = chain(&scene, "one");
     links.remove(1);
     let verify = |links: &[Attestation]| verify_chain(links, &trusted(), &Frontier::genesis(), Attestation::NONE);
@@ -75,7 +75,7 @@ fn a_broken_chain_is_rejected() {
 
 #[test]
 fn a_forged_signature_and_an_unknown_prover_are_rejected() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let (links, _) = chain(&scene, "one");
     let mut forged = links[0].clone();
     forged.findings.statement.after.next = Sequence::new(1);
@@ -89,7 +89,7 @@ fn a_forged_signature_and_an_unknown_prover_are_rejected() {
 
 #[test]
 fn evidence_of_another_batch_is_not_what_was_attested() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let (links, batches) = chain(&scene, "one");
     let mut replay = fixture::genesis();
     let other = links[0].verify_evidence(&batches[1], &mut replay);
@@ -103,7 +103,7 @@ fn evidence_of_another_batch_is_not_what_was_attested() {
 
 #[test]
 fn a_signed_proof_of_a_lie_is_refuted_by_its_evidence() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let mut claims = scene.testimonies[1].clone();
     let (_, mut replay) = fixture::chunks(&scene.testimonies[..1], 6);
     claims.lines[1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
@@ -116,7 +116,7 @@ fn a_signed_proof_of_a_lie_is_refuted_by_its_evidence() {
 
 #[test]
 fn an_undecided_attestation_is_no_proof() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let chunks = batch_chunks(&scene, 0);
     let mut open = findings(&chunks, Attestation::NONE);
     open.statistics.undecided = 1;
@@ -133,7 +133,7 @@ fn an_undecided_attestation_is_no_proof() {
 
 #[test]
 fn m_of_n_counts_different_provers_of_one_statement() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let (one, batches) = chain(&scene, "one");
     let (two, _) = chain(&scene, "two");
     let evidence = Chunk::digest(&batches[0]);
@@ -149,7 +149,7 @@ fn m_of_n_counts_different_provers_of_one_statement() {
 }
 
 /// A snapshot of the state before a batch, made from everything that earlier transactions created and consumed.
-fn snapshot(scene: &Scene, batches: usize, whole: bool) -> Snapshot {
+fn snapshot(scene: &SampleHistory, batches: usize, whole: bool) -> Snapshot {
     let (chunks, replay) = fixture::chunks(&scene.testimonies[..batches], 200);
     let mut live: Vec<(Origin, Contract, Sequence)> = Vec::new();
     let mut spent: Vec<(Origin, OutputId, TransactionId)> = Vec::new();
@@ -180,7 +180,7 @@ fn snapshot(scene: &Scene, batches: usize, whole: bool) -> Snapshot {
 
 #[test]
 fn a_replay_continues_from_a_snapshot() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     for batch in 1..3 {
         let snapshot = snapshot(&scene, batch, true);
         let (cluster, group) = (identity().cluster, identity().group);
@@ -194,7 +194,7 @@ fn a_replay_continues_from_a_snapshot() {
 
 #[test]
 fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let snapshot = snapshot(&scene, 2, false);
     let mut replay = Replay::from_snapshot(identity().cluster, identity().group, &snapshot, 3).unwrap();
     for chunk in batch_chunks(&scene, 2) {
@@ -213,7 +213,7 @@ fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
 
 #[test]
 fn a_snapshot_that_contradicts_itself_is_refused() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let begin = |snapshot: &Snapshot| {
         Replay::from_snapshot(identity().cluster, identity().group, snapshot, 3)
             .map(|_| ())
@@ -235,12 +235,12 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
 
 #[test]
 fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_epoch() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let (_, replay) = fixture::chunks(&scene.testimonies, 6);
     let last = scene.testimonies[2].head;
     let configured = |epochs: u64, change: Option<ConfigurationChange>| {
         let head = ledger::Head { batch: last.batch + 1, epoch: last.epoch + epochs, ..last };
-        let claims = Testimony { head, lines: Vec::new(), groups: Vec::new(), change };
+        let claims = BatchClaims { head, lines: Vec::new(), groups: Vec::new(), change };
         let chunks = checker::collect::chunks(&claims, &replay);
         assert_eq!(chunks.len(), 1);
         replay.clone().accept(&chunks[0]).map(|accepted| accepted.after.epoch)
@@ -256,7 +256,7 @@ fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_
 
 #[test]
 fn encodings_match_their_golden_hashes() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let chunks = scene.honest();
     let before_policies =
         |chunks: &[Chunk]| Vec::from_iter(chunks.iter().map(|it| Chunk { policies: None, ..it.clone() }));
@@ -288,7 +288,7 @@ fn encodings_match_their_golden_hashes() {
 
 #[test]
 fn a_full_log_is_refused_without_a_panic() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     for size in [ledger::merkle::LEAVES_MAX, ledger::merkle::LEAVES_MAX - 1, u64::MAX] {
         let mut chunk = scene.honest().remove(0);
         chunk.before.next = Sequence::new(size);
@@ -304,7 +304,7 @@ fn a_full_log_is_refused_without_a_panic() {
 
 #[test]
 fn only_a_proof_by_a_checker_that_verifies_signatures_covers_them() {
-    let mut chunks = batch_chunks(&Scene::new(), 0);
+    let mut chunks = batch_chunks(&SampleHistory::new(), 0);
     let new = findings(&chunks, Attestation::NONE);
     let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..new.clone() };
     // an earlier prover has attested a forgery

@@ -25,7 +25,7 @@ fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Re
 }
 
 /// The number of forgeries that the long test generates.
-const LIES: usize = 10_000;
+const FORGERIES: usize = 10_000;
 
 #[test]
 #[ignore = "long"]
@@ -35,7 +35,7 @@ fn the_checker_refutes_ten_thousand_lies_and_no_harmless_change() {
     let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
     let histories = prop_oneof![histories(), histories_with_commands()];
     let claims = (histories, changes, any::<usize>(), 1_usize..30);
-    while forgeries < LIES {
+    while forgeries < FORGERIES {
         let (history, changes, victim, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
         let honest = FalsifiedHistory::honest(&history, victim);
         ledger::signature::verifying_once(|| {
@@ -47,23 +47,23 @@ fn the_checker_refutes_ten_thousand_lies_and_no_harmless_change() {
             }
         });
     }
-    assert!(forgeries >= LIES && truths > LIES / 100, "{forgeries} lies, {truths} truths");
+    assert!(forgeries >= FORGERIES && truths > FORGERIES / 100, "{forgeries} lies, {truths} truths");
     println!("{forgeries} lies refuted, {truths} truths accepted");
 }
 
-fn accept_all(claims: &collect::Testimony, replay: &mut Replay, transactions_max: usize) -> Result<(), Finding> {
+fn accept_all(claims: &collect::BatchClaims, replay: &mut Replay, transactions_max: usize) -> Result<(), Finding> {
     forger::chunks(claims, replay, transactions_max).iter().try_for_each(|chunk| replay.accept(chunk).map(|_| ()))
 }
 
 /// The finding for chunks that this process collected, whose hashes are not computed again.
-fn verdict_if_collected(claims: &collect::Testimony, replay: &Replay) -> Result<(), Finding> {
+fn verdict_if_collected(claims: &collect::BatchClaims, replay: &Replay) -> Result<(), Finding> {
     let (chunks, mut replay) = (collect::collected(claims.clone(), replay), replay.clone());
     chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| ()))
 }
 
 /// Returns the verdict on a batch's chunks when they are treated as received from another process, so that their hashes
 /// are recomputed.
-fn verdict_if_received(claims: &collect::Testimony, replay: &Replay) -> Result<(), Finding> {
+fn verdict_if_received(claims: &collect::BatchClaims, replay: &Replay) -> Result<(), Finding> {
     let (chunks, mut replay) = (collect::chunks(claims, replay), replay.clone());
     chunks.iter().try_for_each(|chunk| replay.accept(chunk).map(|_| ()))
 }

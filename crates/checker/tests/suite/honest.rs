@@ -65,10 +65,10 @@ proptest! {
 
 #[test]
 fn a_record_that_does_not_match_its_bundle_is_refused() {
-    use checker::collect::{Testimony, TestimonyFault};
+    use checker::collect::{BatchClaims, TestimonyFault};
     use ledger::batch::BatchRecord;
 
-    let scene = crate::sample_history::Scene::new();
+    let scene = crate::sample_history::SampleHistory::new();
     let claims = &scene.testimonies[0];
     let records: Vec<ledger::OutcomeRecord> = claims.lines.iter().map(|line| line.record.clone()).collect();
     let mut bundle = ledger::bundle::BundleBuilder::new();
@@ -82,7 +82,7 @@ fn a_record_that_does_not_match_its_bundle_is_refused() {
     let read = |bundle: &[u8], members: &[u32], places: &[ledger::Sequence]| {
         let parts = (claims.head, bundle, &records, members, &nothing_chosen, places, &change);
         let record: BatchRecord = borsh::from_slice(&ledger::identifier::canonical_bytes(&parts)).unwrap();
-        Testimony::of_record(&record).map(|claims| claims.lines.len())
+        BatchClaims::of_record(&record).map(|claims| claims.lines.len())
     };
     let members: Vec<u32> = (0..).take(records.len()).collect();
     assert_eq!(read(&bundle, &members, &places).unwrap(), records.len());

@@ -7,7 +7,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Limits, LogTime, Rejection};
 use testing::fixture;
 use testing::scenario::RuleTable;
-use testing::support::{Submitted, TestLedger, identity};
+use testing::support::{TestLedger, TestSubmission, identity};
 
 const TABLES: [&str; 3] = [
     include_str!("../../../../ledger/tests/suite/rules/order_free.txt"),
@@ -38,7 +38,7 @@ fn every_row_of_the_ledgers_tables_is_judged_alike() {
 
 /// Checks that the checker's stateless rules agree with the ledger's. Returns the number of transactions that both
 /// reject.
-fn rejected_by_both(submissions: &[Submitted]) -> usize {
+fn rejected_by_both(submissions: &[TestSubmission]) -> usize {
     let mut rejected = 0;
     let verdicts = testing::support::verdicts(submissions);
     // Use the latest possible log time, because the ledger checks the validity period only when it sequences a

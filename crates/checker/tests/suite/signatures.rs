@@ -17,7 +17,7 @@ use proptest::sample::Index;
 use crate::fixture;
 use crate::history::histories_with_commands;
 use crate::honest::cases;
-use crate::support::{Submitted, TestLedger, asset, identity, key, party};
+use crate::support::{TestLedger, TestSubmission, asset, identity, key, party};
 
 fn issue(nonce: u64, signer: &str) -> Transaction {
     let (asset, quantity) = (asset("USD"), Quantity::new(1));
@@ -44,7 +44,7 @@ fn issue(nonce: u64, signer: &str) -> Transaction {
 fn records(transactions: &[Transaction], batch_size: usize) -> Vec<BatchRecord> {
     let mut ledger = TestLedger::new();
     let record = |batch: &[Transaction]| {
-        let submissions: Vec<_> = batch.iter().map(|it| Submitted::new(vec![it.clone()])).collect();
+        let submissions: Vec<_> = batch.iter().map(|it| TestSubmission::new(vec![it.clone()])).collect();
         let effects =
             ledger.batch_certified(&Serial, LogTime::from_unix_millis(1), &submissions, &vec![true; batch.len()]);
         let mut bundle = BundleBuilder::new();
@@ -146,7 +146,7 @@ fn screening_changes_neither_the_evidence_nor_the_verdict() {
         last.signatures = vec![key("bank").sign_transaction(&last.body)];
         let record = records(&transactions, 300).remove(0);
         let (mut plain, mut helped) = (fixture::genesis(), fixture::genesis());
-        let chunks = collect::chunks(&collect::Testimony::of_record(&record).unwrap(), &plain);
+        let chunks = collect::chunks(&collect::BatchClaims::of_record(&record).unwrap(), &plain);
         let screened = screen([&record]).remove(0).unwrap().collected(&helped);
         assert!(screened.iter().map(collect::Collected::chunk).eq(&chunks));
         let verdicts: Vec<_> = screened.iter().map(|chunk| helped.accept_collected(chunk)).collect();

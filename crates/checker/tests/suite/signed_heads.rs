@@ -5,13 +5,13 @@ use ledger::transaction::{SeenHead, SupplyChange};
 use ledger::{Body, Contract, Intent, LogTime, Movements, Position, Quantity, Sequence, Transaction};
 
 use crate::fixture;
-use crate::support::{Submitted, TestLedger, asset, identity, key, party};
+use crate::support::{TestLedger, TestSubmission, asset, identity, key, party};
 
 const NOW: LogTime = LogTime::from_unix_millis(1_000);
 
 /// Builds an issuance with a stamp of zero. Issuances do not conflict, so only a signed head constrains their relative
 /// order.
-fn issue(nonce: u64, seen_head: Option<SeenHead>) -> Submitted {
+fn issue(nonce: u64, seen_head: Option<SeenHead>) -> TestSubmission {
     let (asset, quantity) = (asset("USD"), Quantity::new(1));
     let movements = Movements {
         outputs: vec![Contract::Position(Position { asset, owner: party("alice"), quantity })],
@@ -30,14 +30,14 @@ fn issue(nonce: u64, seen_head: Option<SeenHead>) -> Submitted {
         atomic: None,
     };
     let signatures = vec![key("bank").sign_transaction(&body)];
-    Submitted { stamp: Sequence::default(), members: vec![Transaction { body, signatures }] }
+    TestSubmission { stamp: Sequence::default(), members: vec![Transaction { body, signatures }] }
 }
 
 /// Checks the history of faulty nodes that commit these batches, and pretend that their log contains `head`.
-fn check(batches: &[Vec<&Submitted>], head: SeenHead) -> Result<(), Finding> {
+fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding> {
     let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
     for batch in batches {
-        let submissions: Vec<Submitted> = batch.iter().copied().cloned().collect();
+        let submissions: Vec<TestSubmission> = batch.iter().copied().cloned().collect();
         ledger.state.roots.insert(head.size, head.log_root);
         let effects = ledger.batch(NOW, &submissions);
         assert!(effects.records.iter().all(|it| it.outcome.is_committed() && it.stamp == Sequence::default()));

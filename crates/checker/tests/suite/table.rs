@@ -4,7 +4,7 @@
 use checker::{Chunk, Finding};
 
 use crate::fixture;
-use crate::sample_history::{Scene, forgeries};
+use crate::sample_history::{SampleHistory, forgeries};
 
 fn first_finding(chunks: &[Chunk]) -> Option<Finding> {
     let mut replay = fixture::genesis();
@@ -13,7 +13,7 @@ fn first_finding(chunks: &[Chunk]) -> Option<Finding> {
 
 #[test]
 fn the_history_itself_is_accepted() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     assert_eq!(first_finding(&scene.honest()), None);
     let rejected = scene.testimonies.iter().flat_map(|testimony| &testimony.lines);
     assert_eq!(rejected.filter(|line| !line.record.outcome.is_committed()).count(), 7);
@@ -21,7 +21,7 @@ fn the_history_itself_is_accepted() {
 
 #[test]
 fn every_lie_is_refuted_with_the_transactions_concerned() {
-    let scene = Scene::new();
+    let scene = SampleHistory::new();
     let mut wrong = Vec::new();
     for lie in forgeries() {
         match first_finding(&(lie.tell)(&scene)) {

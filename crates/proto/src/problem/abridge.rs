@@ -6,7 +6,7 @@ pub const MESSAGE_BYTES_MAX: usize = 2_048;
 pub const REPORT_BYTES_MAX: usize = 16 * 1_024;
 /// The size limit of text without white space. Keys, signatures and usual paths are shorter.
 const WORD_BYTES_MAX: usize = 400;
-const OMISSION: &str = "[...]";
+const OMISSION_MARKER: &str = "[...]";
 
 /// Shortens a message by omitting the middle of each oversized word, and then of the whole message if it still exceeds
 /// `bytes_max`. The start and the end are preserved, because they usually state the cause and the remedy.
@@ -24,8 +24,8 @@ fn without_middle(text: &str, bytes_max: usize) -> [&str; 3] {
     if text.len() <= bytes_max {
         return [text, "", ""];
     }
-    let half = bytes_max.saturating_sub(OMISSION.len()) / 2;
+    let half = bytes_max.saturating_sub(OMISSION_MARKER.len()) / 2;
     let start = (0..=half).rev().find_map(|bytes| text.get(..bytes));
     let end = (0..=half).rev().find_map(|bytes| text.get(text.len() - bytes..));
-    [start.unwrap_or_default(), OMISSION, end.unwrap_or_default()]
+    [start.unwrap_or_default(), OMISSION_MARKER, end.unwrap_or_default()]
 }

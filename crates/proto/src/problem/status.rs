@@ -14,7 +14,7 @@ const CODE_KEY: &str = "code";
 /// The metadata key for the error's name as spelt in JSON. The `reason` field has the same name in the format that
 /// `google.rpc.ErrorInfo` requires.
 const NAME_KEY: &str = "name";
-const EARLIEST_KEY: &str = "earliest_batch";
+const EARLIEST_BATCH_KEY: &str = "earliest_batch";
 
 impl From<&Problem> for Status {
     fn from(problem: &Problem) -> Self {
@@ -24,7 +24,7 @@ impl From<&Problem> for Status {
             (NAME_KEY.to_owned(), entry.name.to_owned()),
         ]);
         if let Some(batch) = problem.earliest_batch {
-            metadata.insert(EARLIEST_KEY.to_owned(), batch.to_string());
+            metadata.insert(EARLIEST_BATCH_KEY.to_owned(), batch.to_string());
         }
         let mut details = ErrorDetails::with_error_info(reason(entry.name), ERROR_DOMAIN, metadata);
         if let Some(pause) = problem.retry_after {
@@ -67,7 +67,7 @@ impl From<&Status> for Problem {
             kind: named.unwrap_or_else(|| kind_of_foreign(status.code())),
             message: status.message().to_owned(),
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
-            earliest_batch: number(EARLIEST_KEY),
+            earliest_batch: number(EARLIEST_BATCH_KEY),
             violations: violations
                 .iter()
                 .map(|found| Violation { field: found.field.clone(), description: found.description.clone() })

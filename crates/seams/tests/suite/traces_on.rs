@@ -11,21 +11,21 @@ use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use seams::traces::{Parent, Span, SpanKind};
 use tokio::time::Instant;
 
-const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
-const CALLER: &str = "b7ad6b7169203331";
+const TRACE_ID: &str = "0af7651916cd43dd8448eb211c80319c";
+const CALLER_SPAN_ID: &str = "b7ad6b7169203331";
 
 /// An exporter that collects the spans that ended.
 #[derive(Debug, Clone, Default)]
-struct Ended(Arc<Mutex<Vec<SpanData>>>);
+struct CollectingExporter(Arc<Mutex<Vec<SpanData>>>);
 
-impl SpanExporter for Ended {
+impl SpanExporter for CollectingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         self.0.lock().unwrap().extend(batch);
         Ok(())
     }
 }
 
-impl Ended {
+impl CollectingExporter {
     fn named(&self, name: &str) -> SpanData {
         self.0.lock().unwrap().iter().find(|span| span.name == name).unwrap().clone()
     }
@@ -33,13 +33,13 @@ impl Ended {
 
 /// The context of a caller whose trace is sampled (`01`) or not (`00`).
 fn caller_context(sampled: &str) -> Parent {
-    let context = format!("00-{TRACE}-{CALLER}-{sampled}");
+    let context = format!("00-{TRACE_ID}-{CALLER_SPAN_ID}-{sampled}");
     let headers = HeaderMap::from_iter([("traceparent".parse().unwrap(), HeaderValue::try_from(context).unwrap())]);
     Parent::of_headers(&headers)
 }
 
 pub(crate) fn spans_join_the_callers_trace_if_it_is_sampled() {
-    let ended = Ended::default();
+    let ended = CollectingExporter::default();
     global::set_text_map_propagator(TraceContextPropagator::new());
     global::set_tracer_provider(SdkTracerProvider::builder().with_simple_exporter(ended.clone()).build());
     seams::traces::turn_on();
@@ -68,11 +68,11 @@ pub(crate) fn spans_join_the_callers_trace_if_it_is_sampled() {
     drop(submission);
 
     let (submission, bundle, admission) = (ended.named("submission"), ended.named("bundle"), ended.named("admission"));
-    assert_eq!(submission.span_context.trace_id().to_string(), TRACE);
-    assert_eq!(submission.parent_span_id.to_string(), CALLER);
+    assert_eq!(submission.span_context.trace_id().to_string(), TRACE_ID);
+    assert_eq!(submission.parent_span_id.to_string(), CALLER_SPAN_ID);
     assert_eq!(admission.parent_span_id, submission.span_context.span_id());
     assert_eq!(bundle.parent_span_id, submission.span_context.span_id());
     assert_eq!(bundle.links.links[0].span_context, submission.span_context);
-    assert_eq!(outgoing["traceparent"], format!("00-{TRACE}-{}-01", bundle.span_context.span_id()));
+    assert_eq!(outgoing["traceparent"], format!("00-{TRACE_ID}-{}-01", bundle.span_context.span_id()));
     assert!(bundle.attributes.iter().any(|it| it.key.as_str() == "error.type" && it.value.as_str() == "timeout"));
 }

@@ -14,9 +14,9 @@ use crate::health::IncidentCounter;
 
 /// One IP address may use the server's connection limit divided by this value, so that it cannot lock out other
 /// clients.
-const ADDRESS_SHARE: usize = 2;
+const PER_ADDRESS_DIVISOR: usize = 2;
 /// One in this many connection slots, per server and per address, is reserved for connections without subscriptions.
-const RESERVED_SHARE: usize = 4;
+const RESERVED_CAPACITY_DIVISOR: usize = 4;
 /// The maximum number of subscriptions on one HTTP/2 connection, such as a proxy's. The connection's other streams
 /// remain available for calls.
 pub const SUBSCRIPTIONS_PER_CONNECTION_MAX: u32 = 1_000;
@@ -68,7 +68,11 @@ struct CloseSignal {
 
 impl ConnectionTable {
     pub(super) fn new(connections_max: usize) -> Arc<Self> {
-        Arc::new(Self { connections_max, address_max: connections_max.div_ceil(ADDRESS_SHARE), open: Mutex::default() })
+        Arc::new(Self {
+            connections_max,
+            address_max: connections_max.div_ceil(PER_ADDRESS_DIVISOR),
+            open: Mutex::default(),
+        })
     }
 
     /// Adds a connection. At a limit, it replaces the connection that has been idle longest, or is refused if all are busy.
@@ -105,7 +109,7 @@ impl ConnectionTable {
     }
 
     fn has_room_for_subscriber(&self, open: &OpenConnections, address: IpAddr) -> bool {
-        let unreserved = |limit: usize| limit - limit.div_ceil(RESERVED_SHARE);
+        let unreserved = |limit: usize| limit - limit.div_ceil(RESERVED_CAPACITY_DIVISOR);
         let subscribers = || open.by_id.values().filter(|usage| usage.subscriptions > 0);
         subscribers().count() < unreserved(self.connections_max)
             && subscribers().filter(|usage| usage.address == address).count() < unreserved(self.address_max)

@@ -22,10 +22,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size of the test write. It is one block, so that no file system stores the content in the inode.
 const PROBE_BYTES: usize = 4_096;
 /// A disk with less free space than this counts as full, because a single bundle or database commit may not fit.
-const FULL_BYTES: u64 = 1 << 20;
+const FULL_THRESHOLD_BYTES: u64 = 1 << 20;
 /// Free space counts as low if it is below both this number of bytes and the capacity divided by `LOW_SPACE_DIVISOR`.
-const LOW_BYTES: u64 = 1 << 30;
-const LOW_SHARE: u64 = 20;
+const LOW_THRESHOLD_BYTES: u64 = 1 << 30;
+const LOW_SPACE_DIVISOR: u64 = 20;
 
 /// The space of a file system, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -121,8 +121,8 @@ impl DiskFindings {
                 &mut self.unwritable,
                 format!("{directory} cannot be written: {error}. Check the disk, the mount and the permissions"),
             ),
-            (Ok(()), Some(space)) if space.available < FULL_BYTES => (&mut self.full, shortage("full")),
-            (Ok(()), Some(space)) if space.available < LOW_BYTES.min(space.capacity / LOW_SHARE) => {
+            (Ok(()), Some(space)) if space.available < FULL_THRESHOLD_BYTES => (&mut self.full, shortage("full")),
+            (Ok(()), Some(space)) if space.available < LOW_THRESHOLD_BYTES.min(space.capacity / LOW_SPACE_DIVISOR) => {
                 (&mut self.low, shortage(&format!("nearly full ({} MiB free)", space.available >> 20)))
             }
             (Ok(()), _) => return,

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long the warning stays active: longer than a usual scrape interval.
-const RECENT: Duration = Duration::from_secs(60);
+const WARNING_DURATION: Duration = Duration::from_secs(60);
 
 /// The number of events, and the time of the latest.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl IncidentCounter {
     }
 
     pub(crate) fn is_recent(&self) -> bool {
-        self.state().1.is_some_and(|latest| latest.elapsed() < RECENT)
+        self.state().1.is_some_and(|latest| latest.elapsed() < WARNING_DURATION)
     }
 
     fn state(&self) -> MutexGuard<'_, (u64, Option<Instant>)> {

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::server::Connected;
 use tower::util::MapRequest;
 
-use crate::connections::{ConnectionTable, Connections, connections_max, raise_open_files, track_http};
+use crate::connections::{ConnectionTable, LimitedListener, connections_max, raise_open_files, track_http};
 
 /// How long running calls may take after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,8 +88,8 @@ impl Servers {
     /// Spawns a server task. The task must return after [`Self::stop_requested`] resolves.
     pub fn spawn<F: Future<Output = ()> + Send + 'static>(
         &mut self,
-        connections: Connections,
-        server: impl FnOnce(Connections) -> F,
+        connections: LimitedListener,
+        server: impl FnOnce(LimitedListener) -> F,
     ) {
         let table = connections.table();
         // outside the task group, so that a shutdown lets running calls finish instead of aborting them
@@ -99,7 +99,7 @@ impl Servers {
     /// Runs an HTTP server, over TLS if there is an identity.
     pub fn spawn_http(&mut self, listener: TcpListener, router: Router, identity: Option<&Identity>) {
         // the HTTP server enforces its own deadline for the first bytes of HTTP/1
-        let connections = Connections::new(listener, connections_max(raise_open_files()), 0)
+        let connections = LimitedListener::new(listener, connections_max(raise_open_files()), 0)
             .secured(identity.cloned(), ApplicationProtocol::Http);
         let router = router.layer(axum::middleware::map_response(disable_proxy_buffering));
         let (router, stopped) = (router.layer(axum::middleware::from_fn(track_http)), self.stopped());
@@ -141,7 +141,7 @@ async fn disable_proxy_buffering(mut response: Response) -> Response {
 }
 
 /// Serves connections until `stop` resolves, then finishes the running requests.
-async fn serve(connections: Connections, router: Router, stop: impl Future<Output = ()>) {
+async fn serve(connections: LimitedListener, router: Router, stop: impl Future<Output = ()>) {
     let mut server = Builder::new(TokioExecutor::new()).http1_only();
     server.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     let graceful = GracefulShutdown::new();

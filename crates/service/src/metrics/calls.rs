@@ -19,17 +19,18 @@ use super::writer::{Labels, MetricsWriter};
 
 /// The path under which health, reflection and unknown methods are counted, so that callers cannot create new label
 /// values.
-const OTHER: &str = "/other/other";
+const OTHER_METHOD_PATH: &str = "/other/other";
 /// The number of gRPC status codes.
-const CODES: usize = 17;
+const STATUS_CODE_COUNT: usize = 17;
 
-static METHODS: LazyLock<BTreeMap<&str, MethodMetrics>> =
-    LazyLock::new(|| METHOD_PATHS.iter().chain([&OTHER]).map(|path| (*path, MethodMetrics::default())).collect());
+static METHODS: LazyLock<BTreeMap<&str, MethodMetrics>> = LazyLock::new(|| {
+    METHOD_PATHS.iter().chain([&OTHER_METHOD_PATH]).map(|path| (*path, MethodMetrics::default())).collect()
+});
 
 #[derive(Debug, Default)]
 struct MethodMetrics {
     started: Counter,
-    handled: [Counter; CODES],
+    handled: [Counter; STATUS_CODE_COUNT],
     durations: Durations,
 }
 
@@ -50,7 +51,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let mut call = OpenCall::start(request.uri().path());
+        let mut call = InFlightCall::start(request.uri().path());
         let response = self.0.call(request);
         Box::pin(async move {
             let response = response.await?;
@@ -67,15 +68,15 @@ where
 }
 
 /// Records a call when it is dropped. A call that ends without a status was cancelled.
-struct OpenCall {
+struct InFlightCall {
     metrics: &'static MethodMetrics,
     started: Instant,
     code: Code,
 }
 
-impl OpenCall {
+impl InFlightCall {
     fn start(path: &str) -> Self {
-        let metrics = METHODS.get(path).unwrap_or_else(|| &METHODS[OTHER]);
+        let metrics = METHODS.get(path).unwrap_or_else(|| &METHODS[OTHER_METHOD_PATH]);
         metrics.started.add(1);
         Self { metrics, started: Instant::now(), code: Code::Cancelled }
     }
@@ -87,7 +88,7 @@ impl OpenCall {
     }
 }
 
-impl Drop for OpenCall {
+impl Drop for InFlightCall {
     fn drop(&mut self) {
         self.metrics.durations.record(self.started.elapsed());
         if let Some(counter) =

@@ -9,7 +9,7 @@ use rustix::time::ClockId;
 use super::{Metrics, MetricsWriter, count};
 
 /// The index of the start time in `/proc/self/stat`, counted from the field after the command name.
-const START_FIELD: usize = 19;
+const START_TIME_FIELD_INDEX: usize = 19;
 
 /// The kernel's metrics for this process.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ fn started() -> Option<Duration> {
     // The command name may contain any character, but no later field contains a parenthesis.
     let process = fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = process.rsplit_once(')')?;
-    let ticks: u64 = fields.split_whitespace().nth(START_FIELD)?.parse().ok()?;
+    let ticks: u64 = fields.split_whitespace().nth(START_TIME_FIELD_INDEX)?.parse().ok()?;
     let since_boot = Duration::from_millis(ticks.saturating_mul(1_000) / rustix::param::clock_ticks_per_second());
     Some(Duration::from_secs(boot) + since_boot)
 }

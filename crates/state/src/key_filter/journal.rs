@@ -24,7 +24,7 @@ use super::{Fingerprint, KeyFilter, SHARDS, Shard};
 use crate::{retained_references, tables};
 
 pub(super) const FILES: [&str; 2] = ["history-0.filter", "history-1.filter"];
-const FORMAT: &[u8; 16] = b"history filter 1";
+const FORMAT_TAG: &[u8; 16] = b"history filter 1";
 /// Records are aligned for direct I/O.
 const BLOCK_BYTES: usize = 4_096;
 const HEADER_BYTES: usize = 36;
@@ -35,7 +35,7 @@ const SHARD_RATIO: usize = 2;
 const RECORD_WORDS_MAX: usize = 2 << 20;
 
 /// A hash that identifies the tables' contents, used to chain journal records.
-type Stamp = [u8; 32];
+type TablesHash = [u8; 32];
 
 #[derive(BorshSerialize, BorshDeserialize)]
 struct Record {
@@ -43,8 +43,8 @@ struct Record {
     cycle: u64,
     /// The first shard that this file does not have yet.
     next_shard: u16,
-    before: Stamp,
-    after: Stamp,
+    before: TablesHash,
+    after: TablesHash,
     ids: Vec<Fingerprint>,
     /// Saved shards, as (shard number, spare capacity, words). The shards already contain `ids`.
     shards: Vec<(u16, usize, Vec<u64>)>,
@@ -56,7 +56,7 @@ pub(super) struct Journal {
     cycle: u64,
     next_shard: u16,
     offset: u64,
-    stamp: Stamp,
+    stamp: TablesHash,
 }
 
 impl Journal {
@@ -85,7 +85,7 @@ impl Journal {
     /// Appends the record of a flush. A failure only breaks the chain, so later flushes save all shards again.
     pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) {
         if self.try_append(kv, filter, ids).is_err() {
-            self.stamp = Stamp::default();
+            self.stamp = TablesHash::default();
             for number in 0..SHARDS {
                 filter.shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
             }
@@ -111,7 +111,7 @@ impl Journal {
         let body = canonical_bytes(&record);
         let length = u32::try_from(body.len()).unwrap_or_default();
         let padding = vec![0; padded(body.len()) - HEADER_BYTES - body.len()];
-        let bytes = [&length.to_le_bytes()[..], &tagged_hash(FORMAT, &[&body]), &body, &padding].concat();
+        let bytes = [&length.to_le_bytes()[..], &tagged_hash(FORMAT_TAG, &[&body]), &body, &padding].concat();
         kv.write_cache_file(self.file(), self.offset, &bytes)?;
         (self.offset, self.stamp) = (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.after);
         Ok(())
@@ -154,9 +154,10 @@ impl Record {
 
 /// Hashes the core row, which includes the head, and the row of the first retained batch. In all releases, every write
 /// that adds ids changes one of these rows.
-fn stamp(kv: &dyn KvStore) -> Result<Stamp, StorageFault> {
-    let [core, pruned] = [tables::CORE, retained_references::FIRST_WHOLE].map(|key| kv.get(Table::Meta, key));
-    Ok(tagged_hash(FORMAT, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))
+fn stamp(kv: &dyn KvStore) -> Result<TablesHash, StorageFault> {
+    let [core, pruned] =
+        [tables::CORE_KEY, retained_references::FIRST_RETAINED_BATCH_KEY].map(|key| kv.get(Table::Meta, key));
+    Ok(tagged_hash(FORMAT_TAG, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))
 }
 
 const fn padded(body_bytes: usize) -> usize {
@@ -169,7 +170,8 @@ fn read_record(kv: &dyn KvStore, file: &str, offset: u64) -> Option<(Record, u64
     let (length, hash) = header.split_first_chunk()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let bytes = kv.read_cache_file(file, offset, HEADER_BYTES + length).ok()?;
-    let body = bytes.get(HEADER_BYTES..HEADER_BYTES + length).filter(|body| tagged_hash(FORMAT, &[body]) == hash)?;
+    let body =
+        bytes.get(HEADER_BYTES..HEADER_BYTES + length).filter(|body| tagged_hash(FORMAT_TAG, &[body]) == hash)?;
     let record = Record::try_from_slice(body).ok()?;
     let is_valid = record.shards.iter().all(|(number, _, words)| *number < SHARDS && !words.is_empty());
     is_valid.then_some((record, offset + u64::try_from(padded(length)).ok()?))

@@ -9,9 +9,9 @@ use ledger::policy::PolicyState;
 
 /// The maximum number of parties in the index, which then takes 86 MB. Further parties are looked up in the cache or on
 /// disk.
-const INDEXED_MAX: usize = if cfg!(test) { 4 } else { 1_800_000 };
+const INDEXED_PARTIES_MAX: usize = if cfg!(test) { 4 } else { 1_800_000 };
 /// The size of each half of the cache. A 2-of-3 policy takes about a kilobyte.
-const GENERATION_MAX: usize = 16_384;
+const GENERATION_ENTRIES_MAX: usize = 16_384;
 
 type Checksum = [u8; 8];
 type Generation = HashMap<Party, Option<Arc<PolicyState>>>;
@@ -33,7 +33,7 @@ fn checksum(row: &[u8]) -> Checksum {
 impl PolicyIndex {
     /// Records the row of a party's current state.
     pub(super) fn insert(&mut self, party: Party, row: &[u8]) {
-        if self.checksums.len() < INDEXED_MAX || self.checksums.contains_key(&party) {
+        if self.checksums.len() < INDEXED_PARTIES_MAX || self.checksums.contains_key(&party) {
             self.checksums.insert(party, checksum(row));
         } else {
             self.is_incomplete = true;
@@ -67,7 +67,7 @@ impl PolicyIndex {
 
     pub(super) fn cache(&self, party: Party, state: Option<Arc<PolicyState>>) {
         let [newer, older] = &mut *self.cache.write().unwrap_or_else(PoisonError::into_inner);
-        if newer.len() >= GENERATION_MAX {
+        if newer.len() >= GENERATION_ENTRIES_MAX {
             *older = std::mem::take(newer);
         }
         newer.insert(party, state);
@@ -90,21 +90,21 @@ mod tests {
 
     #[test]
     fn a_full_index_overlooks_no_party() {
-        let (mut index, late) = (PolicyIndex::default(), party(INDEXED_MAX));
-        (0..INDEXED_MAX).for_each(|number| index.insert(party(number), b"old"));
+        let (mut index, late) = (PolicyIndex::default(), party(INDEXED_PARTIES_MAX));
+        (0..INDEXED_PARTIES_MAX).for_each(|number| index.insert(party(number), b"old"));
         assert!(!index.may_have(&late));
         index.cache(late, None);
         index.insert(late, b"new");
         index.insert(party(0), b"new");
         assert!(index.may_have(&late) && index.cached(&late).is_none());
         assert!(index.matches(&party(0), Some(b"new")) && !index.matches(&party(0), Some(b"old")));
-        assert_eq!(index.checksums.len(), INDEXED_MAX);
+        assert_eq!(index.checksums.len(), INDEXED_PARTIES_MAX);
     }
 
     #[test]
     fn the_cache_keeps_busy_parties_and_evicts_idle_ones() {
         let (index, busy) = (PolicyIndex::default(), party(0));
-        for number in 0..=2 * GENERATION_MAX {
+        for number in 0..=2 * GENERATION_ENTRIES_MAX {
             index.cache(party(number), None);
             assert!(index.cached(&busy).is_some());
         }

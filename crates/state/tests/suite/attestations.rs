@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use borsh::BorshDeserialize;
 use checker::attestation::{Findings, ProofStatistics, Versions};
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Attestation, Counterexample, Invariant, Replay, Statement, Verdict};
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::identifier::canonical_bytes;
@@ -36,7 +36,7 @@ impl TestProver {
     pub(crate) fn findings_up_to(&mut self, state: &LedgerState, last: u64, verdict: Verdict) -> Findings {
         let mut chunks = Vec::new();
         for batch in self.replay.frontier().batch + 1..=last {
-            let reported = Testimony::of_record(&state.batch(batch).unwrap().unwrap()).unwrap();
+            let reported = BatchClaims::of_record(&state.batch(batch).unwrap().unwrap()).unwrap();
             for chunk in collect::chunks(&reported, &self.replay) {
                 self.replay.accept(&chunk).unwrap();
                 chunks.push(chunk);
@@ -76,7 +76,7 @@ impl TestReplica {
                 result
             }
             other @ (EntryResult::Applied { .. }
-            | EntryResult::PassedOver(_)
+            | EntryResult::NotAdmitted(_)
             | EntryResult::Configured { .. }
             | EntryResult::RegistryUpdated
             | EntryResult::Nothing) => panic!("{other:?}"),
@@ -142,7 +142,7 @@ fn an_attestation_that_does_not_continue_a_configured_provers_chain_is_refused()
     assert!(matches!(replica.attest(&first), Err(AttestationRefusal::Fault(_))), "not configured");
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(50).party()])));
     assert_eq!(replica.attest(&first), Ok(()));
-    assert!(matches!(replica.attest(&first), Err(AttestationRefusal::NotNext { .. })), "a repetition");
+    assert!(matches!(replica.attest(&first), Err(AttestationRefusal::OutOfSequence { .. })), "a repetition");
     assert!(replica.state().is_last_attestation(&first) && !replica.state().is_last_attestation(b"nothing"));
     assert_eq!(replica.attest(b"nothing"), Err(AttestationRefusal::Unreadable));
 
@@ -163,10 +163,10 @@ fn an_attestation_that_does_not_continue_a_configured_provers_chain_is_refused()
     let sign = |findings: &Findings| canonical_bytes(&findings.clone().sign(&key(50)));
     let mut forged = next.clone().sign(&key(50));
     forged.findings.statistics.transactions = 1_000_000;
-    assert!(matches!(replica.attest(&sign(&gap)), Err(AttestationRefusal::NotNext { .. })));
+    assert!(matches!(replica.attest(&sign(&gap)), Err(AttestationRefusal::OutOfSequence { .. })));
     assert_eq!(replica.attest(&sign(&foreign)), Err(AttestationRefusal::OtherLedger));
-    assert!(matches!(replica.attest(&sign(&ahead)), Err(AttestationRefusal::Ahead { .. })));
-    assert!(matches!(replica.attest(&sign(&unlinked)), Err(AttestationRefusal::NotNext { .. })));
+    assert!(matches!(replica.attest(&sign(&ahead)), Err(AttestationRefusal::AheadOfLedger { .. })));
+    assert!(matches!(replica.attest(&sign(&unlinked)), Err(AttestationRefusal::OutOfSequence { .. })));
     assert!(matches!(replica.attest(&canonical_bytes(&forged)), Err(AttestationRefusal::Fault(_))));
     assert_eq!(replica.state().proof_status().attestations, 1);
     assert_eq!(replica.attest(&sign(&next)), Ok(()));
@@ -419,7 +419,7 @@ fn replicas_find_the_same_contradiction_however_often_they_flush() {
         match one {
             EntryResult::Attested(result) => result.unwrap(),
             EntryResult::Applied { .. }
-            | EntryResult::PassedOver(_)
+            | EntryResult::NotAdmitted(_)
             | EntryResult::Configured { .. }
             | EntryResult::RegistryUpdated
             | EntryResult::Nothing => None,

@@ -22,7 +22,7 @@ use crate::governance::{appoint, signed, takes, ungoverned};
 use crate::support::{TestReplica, cases, issue, key, restored, until};
 
 /// A number of batches that spans more than one retention period.
-const PERIOD: u64 = 12;
+const RETENTION_BATCHES: u64 = 12;
 
 /// A pruning ledger whose provers can attest any batch with any verdict.
 struct ProvedLedger {
@@ -130,7 +130,7 @@ impl ProvedLedger {
     /// Adds and attests two retention periods of batches, so that pruning can advance behind the prover.
     fn run_with(&mut self, prover: u8) {
         for _ in 0..2 {
-            self.pay(PERIOD);
+            self.pay(RETENTION_BATCHES);
             self.catch_up(prover);
         }
     }
@@ -193,7 +193,7 @@ fn an_outage_of_many_periods_loses_no_evidence_and_the_disk_is_freed_afterwards(
 #[test]
 fn received_evidence_cannot_add_rows_to_the_history() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
-    ledger.pay(2 * PERIOD);
+    ledger.pay(2 * RETENTION_BATCHES);
     ledger.state().copy_current().unwrap();
     let (copy, receiver) = (ledger.state().copies().pop().unwrap(), TestReplica::new());
     hashed(&copy);
@@ -216,16 +216,16 @@ fn pruning_waits_only_with_provers_and_from_protocol_10_on() {
     assert!(old.replica.rows(Table::Meta).iter().all(|(key, _)| key != "evidence" && key != "prune-unattested"));
     let upgraded = (old, ConfigurationChange::RaiseProtocol(Protocol::PRUNING_WAITS));
     for (mut ledger, change) in [upgraded, (ProvedLedger::new(Protocol::NEWEST, &[]), AddProvers(parties(&[10])))] {
-        ledger.pay(2 * PERIOD);
+        ledger.pay(2 * RETENTION_BATCHES);
         assert!(ledger.change(change) && ledger.is_fully_pruned());
         let first = ledger.boundary();
-        ledger.pay(2 * PERIOD);
+        ledger.pay(2 * RETENTION_BATCHES);
         ledger.catch_up(10);
         ledger.restart();
         // the new prover may have no checkpoint yet
         assert_serves_evidence(ledger.state(), first);
         ledger.change(RemoveProvers(parties(&[10])));
-        ledger.pay(PERIOD);
+        ledger.pay(RETENTION_BATCHES);
         assert!(ledger.is_fully_pruned());
     }
 }
@@ -235,12 +235,12 @@ fn removing_the_only_key_before_adding_its_replacement_loses_no_evidence() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
     ledger.run_with(10);
     let first = ledger.boundary();
-    ledger.pay(2 * PERIOD);
+    ledger.pay(2 * RETENTION_BATCHES);
     ledger.change(RemoveProvers(parties(&[10])));
     ledger.restart();
-    ledger.pay(PERIOD / 2);
+    ledger.pay(RETENTION_BATCHES / 2);
     ledger.change(AddProvers(parties(&[11])));
-    ledger.pay(2 * PERIOD);
+    ledger.pay(2 * RETENTION_BATCHES);
     assert_serves_evidence(ledger.state(), first);
 }
 
@@ -251,7 +251,7 @@ fn key_rotation_does_not_delay_pruning() {
     ledger.change(AddProvers(parties(&[11])));
     ledger.attest(11, ledger.newest()..=ledger.newest(), Verdict::Proved);
     ledger.change(RemoveProvers(parties(&[10])));
-    for _ in 0..PERIOD {
+    for _ in 0..RETENTION_BATCHES {
         ledger.pay(1);
         ledger.catch_up(11);
         assert!(ledger.attested() == ledger.newest() && ledger.is_fully_pruned());
@@ -284,10 +284,10 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
         assert_eq!(ledger.attested(), gap - 1);
 
         ledger.change(RemoveProvers(parties(&[11])));
-        ledger.pay(PERIOD);
+        ledger.pay(RETENTION_BATCHES);
         ledger.change(AddProvers(parties(&[12])));
         ledger.attest(12, gap..=ledger.newest(), Verdict::Proved);
-        ledger.pay(PERIOD / 2);
+        ledger.pay(RETENTION_BATCHES / 2);
         ledger.catch_up(12);
         ledger.restart();
         assert_eq!((ledger.attested(), ledger.state().attestations_of(gap).unwrap().len()), (ledger.newest(), 2));
@@ -300,7 +300,7 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
 #[test]
 fn a_spare_prover_that_keeps_failing_does_not_stop_pruning() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10, 11]);
-    for _ in 0..PERIOD {
+    for _ in 0..RETENTION_BATCHES {
         ledger.pay(1);
         ledger.attest(11, ledger.newest()..=ledger.newest(), failures()[1].clone());
         ledger.catch_up(10);
@@ -312,7 +312,7 @@ fn a_spare_prover_that_keeps_failing_does_not_stop_pruning() {
 fn only_the_governors_override_the_wait_on_a_governed_ledger() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
     assert!(ledger.change(signed(&ledger.replica, appoint, &[71, 72]).carrier()));
-    ledger.pay(2 * PERIOD);
+    ledger.pay(2 * RETENTION_BATCHES);
     let [too_few, enough] =
         [&[71][..], &[71, 72]].map(|signers| signed(&ledger.replica, |it| it.after.prunes_unattested = true, signers));
     assert!(!ledger.change(Setting::PruneUnattested(true).change()) && !ledger.change(too_few.carrier()));
@@ -322,9 +322,10 @@ fn only_the_governors_override_the_wait_on_a_governed_ledger() {
     assert!(ledger.state().prunes_unattested());
 
     // earlier releases decode the override as one more prover key
-    type Released = ([u8; 16], Quorum, BTreeMap<u64, Party>, Quorum, Quorum, Option<u64>, Option<u64>, u8);
+    type ReleasedSettingsLayout =
+        ([u8; 16], Quorum, BTreeMap<u64, Party>, Quorum, Quorum, Option<u64>, Option<u64>, u8);
     let bytes = canonical_bytes(&enough.change.after);
-    assert_eq!(borsh::from_slice::<Released>(&bytes).unwrap().4.keys.len(), 2);
+    assert_eq!(borsh::from_slice::<ReleasedSettingsLayout>(&bytes).unwrap().4.keys.len(), 2);
     assert_eq!(borsh::from_slice::<GovernedSettings>(&bytes).unwrap(), enough.change.after);
 }
 
@@ -451,7 +452,7 @@ fn evidence_step() -> impl Strategy<Value = EvidenceStep> {
         prop::bool::weighted(0.3).prop_map(|is_allowed| Setting::PruneUnattested(is_allowed).change()),
     ];
     prop_oneof![
-        6 => (1..PERIOD).prop_map(EvidenceStep::Pay),
+        6 => (1..RETENTION_BATCHES).prop_map(EvidenceStep::Pay),
         14 => (10..14_u8, 0..40_u64, 1..40_u64, verdict)
             .prop_map(|(prover, skip, count, verdict)| EvidenceStep::Attest { prover, skip, count, verdict }),
         5 => change.prop_map(EvidenceStep::Change),

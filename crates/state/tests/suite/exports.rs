@@ -8,17 +8,17 @@ use ledger::governance::GovernedChange;
 use ledger::protocol::Protocol;
 use ledger::{LogTime, ReferenceTarget, Unlock};
 use proptest::prelude::*;
-use state::{ChunkEntry, FlushSize, LedgerState, StateCopy, StateFault, StateHashes, StatePart};
+use state::{ChunkEntry, FlushSize, LedgerState, StateExport, StateFault, StateHashes, StatePart};
 use storage::{KvStore, Table, WriteOptions};
 
 use crate::attestations::TestProver;
 use crate::governance::{appoint, governed, reincarnate, signed, takes, ungoverned};
 use crate::proposals::{conclude, propose};
 use crate::pruning::redo;
-use crate::references::{MemoryStep, memory_step, noted, reference, status, take};
+use crate::references::{RetentionStep, memory_step, noted, reference, status, take};
 use crate::support::{TestReplica, all_holdings, asset, issue, key};
 
-pub(crate) fn hashed(copy: &StateCopy) -> StateHashes {
+pub(crate) fn hashed(copy: &StateExport) -> StateHashes {
     while copy.hashes().is_none() {
         copy.advance().unwrap();
     }
@@ -26,18 +26,18 @@ pub(crate) fn hashed(copy: &StateCopy) -> StateHashes {
 }
 
 /// Waits for and returns the export of the last snapshot point.
-fn newest_copy(state: &LedgerState) -> Arc<StateCopy> {
+fn newest_copy(state: &LedgerState) -> Arc<StateExport> {
     state.await_copy().unwrap();
     state.copies().pop().unwrap()
 }
 
-fn copy_now(state: &LedgerState) -> Arc<StateCopy> {
+fn copy_now(state: &LedgerState) -> Arc<StateExport> {
     state.await_copy().unwrap();
     state.seal();
     newest_copy(state)
 }
 
-pub(crate) fn import(state: &LedgerState, copy: &StateCopy, parts: &[StatePart]) -> Result<(), StateFault> {
+pub(crate) fn import(state: &LedgerState, copy: &StateExport, parts: &[StatePart]) -> Result<(), StateFault> {
     hashed(copy);
     let import = state.begin_import()?;
     for part in parts {
@@ -57,33 +57,33 @@ fn change(replica: &mut TestReplica, edit: impl Fn(&mut GovernedChange)) {
 }
 
 #[derive(Debug, Clone)]
-enum CopyStep {
-    Memory(MemoryStep),
+enum ExportStep {
+    Memory(RetentionStep),
     /// Makes a proposal, and closes it with the given unlock, if any.
     Propose(Option<Unlock>),
     Attest,
 }
 
-fn copy_step() -> impl Strategy<Value = CopyStep> {
+fn copy_step() -> impl Strategy<Value = ExportStep> {
     let ending = proptest::option::of(prop_oneof![Just(Unlock::Settle), Just(Unlock::Withdraw)]);
     prop_oneof![
-        10 => memory_step().prop_map(CopyStep::Memory),
-        2 => ending.prop_map(CopyStep::Propose),
-        1 => Just(CopyStep::Attest),
+        10 => memory_step().prop_map(ExportStep::Memory),
+        2 => ending.prop_map(ExportStep::Propose),
+        1 => Just(ExportStep::Attest),
     ]
 }
 
-fn take_step(replica: &mut TestReplica, step: &CopyStep) {
+fn take_step(replica: &mut TestReplica, step: &ExportStep) {
     let is_governed = replica.state().governed_settings().is_some();
     match step {
-        CopyStep::Memory(MemoryStep::KeepHistory(seconds)) if is_governed => {
+        ExportStep::Memory(RetentionStep::KeepHistory(seconds)) if is_governed => {
             change(replica, |change| change.after.keep_history_ms = seconds.map(|seconds| seconds * 1_000));
         }
-        CopyStep::Memory(MemoryStep::KeepReferences(seconds)) if is_governed => {
+        ExportStep::Memory(RetentionStep::KeepReferences(seconds)) if is_governed => {
             change(replica, |change| change.after.keep_references_ms = seconds.map(|seconds| seconds * 1_000));
         }
-        CopyStep::Memory(step) => drop(take(replica, step)),
-        CopyStep::Propose(ending) => {
+        ExportStep::Memory(step) => drop(take(replica, step)),
+        ExportStep::Propose(ending) => {
             for party in [1, 2] {
                 replica.submit(&[noted(replica, &issue(0, party, 100), 0, Vec::new())]);
             }
@@ -98,7 +98,7 @@ fn take_step(replica: &mut TestReplica, step: &CopyStep) {
             let signer = (0..4).find(|party| ending.body.signers.contains(&key(*party).party())).unwrap_or(1);
             replica.submit(&[noted(replica, &ending, signer, Vec::new())]);
         }
-        CopyStep::Attest => {}
+        ExportStep::Attest => {}
     }
 }
 
@@ -135,11 +135,11 @@ proptest! {
         for (index, step) in steps.iter().enumerate() {
             for replica in [&mut lazy, &mut flushing] {
                 take_step(replica, step);
-                if matches!(step, CopyStep::Attest) {
+                if matches!(step, ExportStep::Attest) {
                     attestations.iter().for_each(|it| drop(replica.apply(LogPayload::Attest(it.clone()))));
                 }
             }
-            if matches!(step, CopyStep::Attest) {
+            if matches!(step, ExportStep::Attest) {
                 attestations.clear();
             }
             for is_governing in [false, true] {
@@ -152,11 +152,11 @@ proptest! {
                 }
             }
             flushing.set_flush_size(FlushSize { bytes: 0, ..FlushSize::default() });
-            if matches!(step, CopyStep::Memory(MemoryStep::Flush)) {
+            if matches!(step, ExportStep::Memory(RetentionStep::Flush)) {
                 flushing.state().flush().unwrap();
                 flushing.state().flush().unwrap();
                 flushing.compact();
-            } else if matches!(step, CopyStep::Memory(MemoryStep::Crash)) && sealed.is_none() {
+            } else if matches!(step, ExportStep::Memory(RetentionStep::Crash)) && sealed.is_none() {
                 flushing.crash_and_recover();
             }
             for number in 0..8 {
@@ -189,10 +189,13 @@ fn busy() -> TestReplica {
     });
     let mut prover = TestProver::new(50);
     for round in 0..5 {
-        let memory =
-            [MemoryStep::Pay(round), MemoryStep::Describe, MemoryStep::Settle(round.try_into().unwrap(), false)];
+        let memory = [
+            RetentionStep::Pay(round),
+            RetentionStep::Describe,
+            RetentionStep::Settle(round.try_into().unwrap(), false),
+        ];
         for step in
-            memory.map(CopyStep::Memory).into_iter().chain([None, Some(Unlock::Withdraw)].map(CopyStep::Propose))
+            memory.map(ExportStep::Memory).into_iter().chain([None, Some(Unlock::Withdraw)].map(ExportStep::Propose))
         {
             take_step(&mut replica, &step);
         }
@@ -280,7 +283,7 @@ fn an_import_without_indexes_rebuilds_what_its_history_has() {
 fn an_import_is_refused_if_it_is_older_incomplete_or_hides_rows_in_another_part() {
     let mut replica = busy();
     let older = copy_now(replica.state());
-    take_step(&mut replica, &CopyStep::Memory(MemoryStep::Wait(1)));
+    take_step(&mut replica, &ExportStep::Memory(RetentionStep::Wait(1)));
     let (head, newer) = (replica.state().head(), copy_now(replica.state()));
     let refusal = |copy, parts: &[StatePart]| import(replica.state(), copy, parts).unwrap_err().to_string();
     assert!(refusal(&older, &StatePart::ALL).contains("older"));

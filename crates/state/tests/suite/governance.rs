@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Finding, Replay};
 use ledger::batch::BatchRecord;
 use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
@@ -74,7 +74,7 @@ fn replay_of(replica: &TestReplica) -> Replay {
 /// Returns the replay's finding, if any, about a batch after `head` that claims to have applied `change`.
 fn finding(replay: &Replay, head: Head, change: ConfigurationChange) -> Option<Finding> {
     let head = Head { batch: head.batch + 1, epoch: head.epoch + 1, ..head };
-    let testimony = Testimony::of_record(&BatchRecord::of_configuration(head, change)).unwrap();
+    let testimony = BatchClaims::of_record(&BatchRecord::of_configuration(head, change)).unwrap();
     let mut replay = replay.clone();
     collect::chunks(&testimony, &replay).iter().find_map(|chunk| replay.accept(chunk).err())
 }
@@ -238,7 +238,7 @@ fn a_certificate_for_a_transaction_of_another_ledger_admits_nothing() {
     foreign.body.cluster = ClusterId::of_name("other");
     foreign.signatures = vec![key(0).sign_transaction(&foreign.body)];
     let bundle = crate::support::bundle_of(replica.state(), &[issue(2, 1, 5), foreign]);
-    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::PassedOver(_)));
+    assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_)));
     assert_eq!(replica.state().live_outputs(), 0);
 }
 

@@ -70,7 +70,7 @@ fn the_active_protocol_is_stored_and_older_programs_refuse_it() {
     let old = state.with_protocol_newest(Protocol::FIRST).unwrap();
     let head = old.head();
     let stopped = old.apply(&Serial, 1, Some(&bytes), Bytes::new()).unwrap_err();
-    assert!(matches!(stopped, StateFault::Entry { index: 1, .. }), "{stopped}");
+    assert!(matches!(stopped, StateFault::UnreadableEntry { index: 1, .. }), "{stopped}");
     assert_eq!(old.head(), head);
     drop(old);
     replica.state = Some((LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap(), kv));
@@ -114,5 +114,7 @@ fn a_record_that_does_not_follow_from_its_bundle_is_not_redone() {
     let batch = replica.state().head().batch;
     let mut forged = BatchRecord::clone(&replica.state().batch(batch).unwrap().unwrap());
     forged.records[0].outcome = RecordedOutcome::Rejected(Rejection::Malformed {});
-    assert!(matches!(restored.state().redo(&forged), Err(StateFault::NotRedone { batch: found }) if found == batch));
+    assert!(
+        matches!(restored.state().redo(&forged), Err(StateFault::ReplayMismatch { batch: found }) if found == batch)
+    );
 }

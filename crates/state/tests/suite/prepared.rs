@@ -12,7 +12,7 @@ use crate::support::{TestReplica, all_holdings, bundle_of, issue, key, pay};
 
 /// The entry that is applied between preparing a payment and applying it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meanwhile {
+enum InterveningEntry {
     OtherPayment,
     InputCreated,
     InputSpent,
@@ -27,10 +27,10 @@ fn issued_output() -> LiveOutput {
     all_holdings(replica.state(), 1, 10)[0]
 }
 
-fn result(input: &LiveOutput, meanwhile: Meanwhile, flushes: usize, is_prepared: bool) -> String {
+fn result(input: &LiveOutput, meanwhile: InterveningEntry, flushes: usize, is_prepared: bool) -> String {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
-    if meanwhile != Meanwhile::InputCreated {
+    if meanwhile != InterveningEntry::InputCreated {
         replica.submit(&[issue(1, 1, 100)]);
     }
     (0..2).for_each(|_| replica.state().flush().unwrap());
@@ -40,29 +40,29 @@ fn result(input: &LiveOutput, meanwhile: Meanwhile, flushes: usize, is_prepared:
     let entry = LogEntry { log_time: LogTime::ZERO, payload }.encode();
     let prepared = is_prepared.then(|| replica.state().prepare(&Serial, &entry).unwrap());
     match meanwhile {
-        Meanwhile::OtherPayment => drop(replica.submit(&[issue(3, 3, 1)])),
-        Meanwhile::InputCreated => drop(replica.submit(&[issue(1, 1, 100)])),
-        Meanwhile::InputSpent => drop(replica.submit(&[pay(3, 1, input, 3)])),
-        Meanwhile::ReferenceUsed => assert!(replica.submit(&[rival])[0].is_committed()),
-        Meanwhile::SamePayment => drop(replica.submit(&[pay(2, 1, input, 2)])),
-        Meanwhile::ValidatorsChanged => {
+        InterveningEntry::OtherPayment => drop(replica.submit(&[issue(3, 3, 1)])),
+        InterveningEntry::InputCreated => drop(replica.submit(&[issue(1, 1, 100)])),
+        InterveningEntry::InputSpent => drop(replica.submit(&[pay(3, 1, input, 3)])),
+        InterveningEntry::ReferenceUsed => assert!(replica.submit(&[rival])[0].is_committed()),
+        InterveningEntry::SamePayment => drop(replica.submit(&[pay(2, 1, input, 2)])),
+        InterveningEntry::ValidatorsChanged => {
             replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![key(98).party()])));
         }
     }
     let (state, position) = (replica.state(), Bytes::new());
     (0..flushes).for_each(|_| state.flush().unwrap());
     let applied = prepared.and_then(|prepared| state.apply_prepared(&Serial, prepared, &position).unwrap());
-    assert!(applied.is_some() || !is_prepared || meanwhile == Meanwhile::ValidatorsChanged);
+    assert!(applied.is_some() || !is_prepared || meanwhile == InterveningEntry::ValidatorsChanged);
     format!(
         "{:?}",
         applied.map_or_else(|| state.apply(&Serial, 0, Some(&entry), position).unwrap(), |(it, _)| it)
     )
 }
 
-fn differing() -> Vec<Meanwhile> {
-    use Meanwhile::{InputCreated, InputSpent, OtherPayment, ReferenceUsed, SamePayment, ValidatorsChanged};
+fn differing() -> Vec<InterveningEntry> {
+    use InterveningEntry::{InputCreated, InputSpent, OtherPayment, ReferenceUsed, SamePayment, ValidatorsChanged};
     let input = issued_output();
-    let differs = |meanwhile: &Meanwhile| {
+    let differs = |meanwhile: &InterveningEntry| {
         let expected = result(&input, *meanwhile, 0, false);
         (0..3).any(|flushes| result(&input, *meanwhile, flushes, true) != expected)
     };
@@ -94,9 +94,12 @@ fn preparation_changes_no_result() {
 #[test]
 fn planted_bugs_are_found_here() {
     flaws::plant(Some(flaws::Flaw::StalePrefetchUsed));
-    assert_eq!(differing(), [Meanwhile::InputCreated, Meanwhile::InputSpent, Meanwhile::ReferenceUsed]);
+    assert_eq!(
+        differing(),
+        [InterveningEntry::InputCreated, InterveningEntry::InputSpent, InterveningEntry::ReferenceUsed]
+    );
     assert!(!archive_finds_later_fact());
     flaws::plant(Some(flaws::Flaw::PreparedUnderOldValidators));
-    assert_eq!(differing(), [Meanwhile::ValidatorsChanged]);
+    assert_eq!(differing(), [InterveningEntry::ValidatorsChanged]);
     flaws::plant(None);
 }

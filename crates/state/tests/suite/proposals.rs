@@ -31,7 +31,7 @@ enum ProposalStep {
     Flush,
     Crash,
     /// Deletes some rows of the proposal index and marks it as outdated, as an older release would leave it.
-    OlderProgram,
+    SimulateOlderRelease,
 }
 
 fn step() -> impl Strategy<Value = ProposalStep> {
@@ -41,7 +41,7 @@ fn step() -> impl Strategy<Value = ProposalStep> {
         6 => (unlock, any::<usize>()).prop_map(|(unlock, which)| ProposalStep::Conclude(unlock, which)),
         3 => Just(ProposalStep::Flush),
         1 => Just(ProposalStep::Crash),
-        1 => Just(ProposalStep::OlderProgram),
+        1 => Just(ProposalStep::SimulateOlderRelease),
     ]
 }
 
@@ -185,7 +185,7 @@ proptest! {
                 }
                 ProposalStep::Flush => replica.state().flush().unwrap(),
                 ProposalStep::Crash => replica.crash_and_recover(),
-                ProposalStep::OlderProgram => {
+                ProposalStep::SimulateOlderRelease => {
                     replica.state().flush().unwrap();
                     let rows = replica.rows(Table::Meta);
                     let kv = Arc::clone(&replica.state.as_ref().unwrap().1);

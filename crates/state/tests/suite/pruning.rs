@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use checker::checkpoint::{self, MemoryCopy};
-use checker::collect::{self, Testimony};
-use checker::{Replay, ReplayCopy};
+use checker::checkpoint::{self, InMemoryCheckpoint};
+use checker::collect::{self, BatchClaims};
+use checker::{Replay, ReplayCheckpoint};
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::identifier::canonical_bytes;
 use ledger::transaction::SeenHead;
@@ -21,7 +21,7 @@ use crate::support::{
 };
 
 /// Longest validity of transactions in the pruning test, in seconds. Each log entry takes one second.
-const VALID: u64 = 12;
+const VALIDITY_SECONDS_MAX: u64 = 12;
 
 #[derive(Debug, Clone)]
 enum PruningStep {
@@ -32,7 +32,7 @@ enum PruningStep {
         valid: u64,
     },
     /// Repeats an earlier transaction. The number counts back from the newest.
-    Again(usize),
+    Resubmit(usize),
     /// Spends the inputs of an earlier transaction again.
     SpendAgain(usize),
     /// Submits a transaction whose `seen_head` is an earlier head. The number counts back from the newest.
@@ -40,7 +40,7 @@ enum PruningStep {
     /// Settles these terms, even if they have already settled.
     Settle(u8),
     /// Sets the history retention period, in seconds.
-    Keep(Option<u64>),
+    SetRetention(Option<u64>),
     Flush,
     Crash,
 }
@@ -48,12 +48,12 @@ enum PruningStep {
 fn pruning_step() -> impl Strategy<Value = PruningStep> {
     let ago = || 0..60_usize;
     prop_oneof![
-        8 => (1_u8..4, any::<usize>(), prop_oneof![5 => 1..=VALID, 1 => VALID + 1..100]).prop_map(|(from, which, valid)| PruningStep::Pay { from, which, valid }),
-        3 => ago().prop_map(PruningStep::Again),
+        8 => (1_u8..4, any::<usize>(), prop_oneof![5 => 1..=VALIDITY_SECONDS_MAX, 1 => VALIDITY_SECONDS_MAX + 1..100]).prop_map(|(from, which, valid)| PruningStep::Pay { from, which, valid }),
+        3 => ago().prop_map(PruningStep::Resubmit),
         3 => ago().prop_map(PruningStep::SpendAgain),
         2 => ago().prop_map(PruningStep::SeenHead),
         3 => (0..4_u8).prop_map(PruningStep::Settle),
-        1 => proptest::option::of(10..40_u64).prop_map(PruningStep::Keep),
+        1 => proptest::option::of(10..40_u64).prop_map(PruningStep::SetRetention),
         3 => Just(PruningStep::Flush),
         1 => Just(PruningStep::Crash),
     ]
@@ -79,7 +79,7 @@ fn transaction_of(
             let paid = pay(nonce, *from, &held[which % held.len()], 1 + from % 3);
             Some((until(valid, &paid, *from), *from))
         }
-        PruningStep::Again(past) => ago(*past).cloned(),
+        PruningStep::Resubmit(past) => ago(*past).cloned(),
         PruningStep::SpendAgain(past) => {
             let (first, signer) = ago(*past)?;
             let again = Transaction { body: Body { nonce, ..first.body.clone() }, ..first.clone() };
@@ -93,7 +93,7 @@ fn transaction_of(
             Some((seen, 0))
         }
         PruningStep::Settle(terms) => Some((until(valid, &settle_by_issue(nonce, &issuer_terms(*terms)), 0), 0)),
-        PruningStep::Keep(_) | PruningStep::Flush | PruningStep::Crash => None,
+        PruningStep::SetRetention(_) | PruningStep::Flush | PruningStep::Crash => None,
     }
 }
 
@@ -102,16 +102,19 @@ fn transaction_of(
 pub(crate) fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
     let (mut whole, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
     checkpoint::write(replay, &mut whole).unwrap();
-    assert!(ReplayCopy::from_bytes(&whole[..whole.len() - 40]).is_err(), "a truncated checkpoint is detected");
+    assert!(
+        ReplayCheckpoint::from_bytes(&whole[..whole.len() - 40]).is_err(),
+        "a truncated checkpoint is detected"
+    );
     let memory = match (way % 3, replay.archive()) {
         (0, Some(old)) => {
-            let (saved, part) = (scratch.join(way.to_string()), MemoryCopy::of(replay).unwrap().to_bytes());
-            assert_eq!(ReplayCopy::from_bytes(&part), Err(checker::CopyFault::Partial));
+            let (saved, part) = (scratch.join(way.to_string()), InMemoryCheckpoint::of(replay).unwrap().to_bytes());
+            assert_eq!(ReplayCheckpoint::from_bytes(&part), Err(checker::CopyFault::Partial));
             old.save(&saved).unwrap();
             archive = open_archive(scratch, Some(&saved)).unwrap();
-            MemoryCopy::from_bytes(&part).unwrap()
+            InMemoryCheckpoint::from_bytes(&part).unwrap()
         }
-        (1, _) => MemoryCopy::from_bytes(&ReplayCopy::from_bytes(&whole).unwrap().to_bytes()).unwrap(),
+        (1, _) => InMemoryCheckpoint::from_bytes(&ReplayCheckpoint::from_bytes(&whole).unwrap().to_bytes()).unwrap(),
         _ => checkpoint::read(whole.as_slice(), &*archive).unwrap(),
     };
     memory.replay(identity().cluster, 6, archive, 1).unwrap()
@@ -176,7 +179,7 @@ proptest! {
     fn pruning_changes_no_answer_and_sequences_nothing_twice(
         steps in proptest::collection::vec(pruning_step(), 1..160)
     ) {
-        let limits = Limits { validity_ms_max: VALID * 1_000, ..Limits::V1 };
+        let limits = Limits { validity_ms_max: VALIDITY_SECONDS_MAX * 1_000, ..Limits::V1 };
         let (mut unflushed, mut flushing) = (TestReplica::with_limits(limits), TestReplica::with_limits(limits));
         let keep = |replica: &mut TestReplica, seconds: Option<u64>| {
             replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(seconds.map(|keep| keep * 1_000))));
@@ -191,7 +194,7 @@ proptest! {
         let mut archived = archiving(scratch.path());
         for (number, step) in steps.iter().enumerate() {
             match step {
-                PruningStep::Keep(seconds) => [&mut unflushed, &mut flushing].into_iter().for_each(|replica| keep(replica, *seconds)),
+                PruningStep::SetRetention(seconds) => [&mut unflushed, &mut flushing].into_iter().for_each(|replica| keep(replica, *seconds)),
                 PruningStep::Flush => flushing.state().flush().unwrap(),
                 PruningStep::Crash => {
                     flushing.crash_and_recover();
@@ -200,7 +203,7 @@ proptest! {
                     replay = Replay::from_snapshot(identity().cluster, identity().group, &kept, 6).unwrap();
                     archived = reopened(&archived, scratch.path(), number);
                 }
-                PruningStep::Pay { .. } | PruningStep::Again(_) | PruningStep::SpendAgain(_) | PruningStep::SeenHead(_) | PruningStep::Settle(_) => {}
+                PruningStep::Pay { .. } | PruningStep::Resubmit(_) | PruningStep::SpendAgain(_) | PruningStep::SeenHead(_) | PruningStep::Settle(_) => {}
             }
             let Some(next) = transaction_of(step, &unflushed, &sent, &heads, 10 * u64::try_from(number).unwrap()) else { continue };
             let (results, sequenced) = unflushed.submit_any(std::slice::from_ref(&next.0));
@@ -287,7 +290,7 @@ fn a_replay_whose_archive_fails_accepts_nothing_more_and_refutes_nothing() {
     replica.submit(&[issue(1, 1, 100)]);
     replica.submit(&[issue(2, 1, 100)]);
     let mut accept = |batch| {
-        let testimony = Testimony::of_record(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
+        let testimony = BatchClaims::of_record(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
         replay.accept(&collect::chunks(&testimony, &replay)[0])
     };
     accept(1).unwrap();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Finding, Replay};
 use ledger::batch::BatchRecord;
 use ledger::entry::{ConfigurationChange, LogPayload};
@@ -120,7 +120,7 @@ fn first_finding(
     let mut replay = archiving(scratch.path());
     assert_eq!(records.last().unwrap().head, replica.state().head());
     records.iter().find_map(|record| {
-        let mut testimony = Testimony::of_record(record).unwrap();
+        let mut testimony = BatchClaims::of_record(record).unwrap();
         testimony.change = testimony.change.map(|change| if change == actual { claimed.clone() } else { change });
         let chunks = collect::chunks(&testimony, &replay);
         chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(|finding| (record.head.batch, finding))
@@ -296,62 +296,62 @@ fn programs_that_would_forget_references_can_read_neither_the_raise_nor_a_later_
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum MemoryStep {
+pub(crate) enum RetentionStep {
     Pay(u64),
     /// Settles the terms with this number. The flag says whether to attach the reference with the same number.
     Settle(u8, bool),
     Describe,
     Wait(u64),
-    Raise,
+    RaiseProtocol,
     KeepHistory(Option<u64>),
     KeepReferences(Option<u64>),
     Flush,
     Crash,
 }
 
-pub(crate) fn memory_step() -> impl Strategy<Value = MemoryStep> {
+pub(crate) fn memory_step() -> impl Strategy<Value = RetentionStep> {
     prop_oneof![
-        6 => (0..8_u64).prop_map(MemoryStep::Pay),
-        4 => (0..8_u8, any::<bool>()).prop_map(|(terms, is_named)| MemoryStep::Settle(terms, is_named)),
-        1 => Just(MemoryStep::Describe),
-        2 => (1..6_u64).prop_map(MemoryStep::Wait),
-        3 => Just(MemoryStep::Raise),
-        1 => proptest::option::weighted(0.8, 10..20_u64).prop_map(MemoryStep::KeepHistory),
-        1 => proptest::option::of(10..40_u64).prop_map(MemoryStep::KeepReferences),
-        3 => Just(MemoryStep::Flush),
-        1 => Just(MemoryStep::Crash),
+        6 => (0..8_u64).prop_map(RetentionStep::Pay),
+        4 => (0..8_u8, any::<bool>()).prop_map(|(terms, is_named)| RetentionStep::Settle(terms, is_named)),
+        1 => Just(RetentionStep::Describe),
+        2 => (1..6_u64).prop_map(RetentionStep::Wait),
+        3 => Just(RetentionStep::RaiseProtocol),
+        1 => proptest::option::weighted(0.8, 10..20_u64).prop_map(RetentionStep::KeepHistory),
+        1 => proptest::option::of(10..40_u64).prop_map(RetentionStep::KeepReferences),
+        3 => Just(RetentionStep::Flush),
+        1 => Just(RetentionStep::Crash),
     ]
 }
 
-pub(crate) fn take(replica: &mut TestReplica, step: &MemoryStep) -> Option<RecordedOutcome> {
+pub(crate) fn take(replica: &mut TestReplica, step: &RetentionStep) -> Option<RecordedOutcome> {
     let mut configure = |change| drop(replica.apply(LogPayload::Configure(change)));
     let (transaction, notes) = match *step {
-        MemoryStep::Pay(number) => (issue(0, 1, 100), vec![reference(0, number, ReferenceTarget::Payment(0))]),
-        MemoryStep::Settle(terms, is_named) => {
+        RetentionStep::Pay(number) => (issue(0, 1, 100), vec![reference(0, number, ReferenceTarget::Payment(0))]),
+        RetentionStep::Settle(terms, is_named) => {
             let note = is_named.then(|| reference(0, terms.into(), ReferenceTarget::Terms(0)));
             (settle_by_issue(0, &issuer_terms(terms)), note.into_iter().collect())
         }
-        MemoryStep::Describe => {
+        RetentionStep::Describe => {
             let description = AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals: 2 };
             (issue(0, 1, 100), vec![Note::Description(description)])
         }
-        MemoryStep::KeepHistory(seconds) => {
+        RetentionStep::KeepHistory(seconds) => {
             configure(ConfigurationChange::KeepHistory(seconds.map(|seconds| seconds * 1_000)));
             return None;
         }
-        MemoryStep::KeepReferences(seconds) => {
+        RetentionStep::KeepReferences(seconds) => {
             configure(Setting::KeepReferences(seconds.map(|seconds| seconds * 1_000)).change());
             return None;
         }
-        MemoryStep::Wait(seconds) => {
+        RetentionStep::Wait(seconds) => {
             wait(replica, seconds);
             return None;
         }
-        MemoryStep::Raise => {
+        RetentionStep::RaiseProtocol => {
             replica.raise_protocol_to(replica.state().protocol().next().unwrap().min(Protocol::NEWEST));
             return None;
         }
-        MemoryStep::Flush | MemoryStep::Crash => return None,
+        RetentionStep::Flush | RetentionStep::Crash => return None,
     };
     let transaction = noted(replica, &transaction, 0, notes);
     replica.submit(&[transaction]).pop()
@@ -377,12 +377,12 @@ proptest! {
             prop_assert_eq!(take(&mut unflushed, step), take(&mut flushing, step));
             prop_assert_eq!(follow(&mut replay, flushing.state()), follow(&mut archived, flushing.state()));
             redo(redone.state(), flushing.state());
-            if matches!(step, MemoryStep::Flush) {
+            if matches!(step, RetentionStep::Flush) {
                 flushing.set_flush_size(FlushSize { bytes: 0, ..FlushSize::default() });
                 flushing.state().flush().unwrap();
                 flushing.state().flush().unwrap();
                 flushing.compact();
-            } else if matches!(step, MemoryStep::Crash) {
+            } else if matches!(step, RetentionStep::Crash) {
                 flushing.crash_and_recover();
                 let kept = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
                 replay = Replay::from_snapshot(identity().cluster, identity().group, &kept, 6).unwrap();

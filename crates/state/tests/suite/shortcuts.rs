@@ -169,7 +169,7 @@ fn a_false_certificate_is_not_taken_among_true_ones() {
         let entries = bundles.clone().map(|bundle| entry(&replica, bundle));
         replica.state().verify_certificates(entries.iter().map(Vec::as_slice).chain([b"no entry".as_slice()]));
         for (number, bundle) in (0..).zip(bundles) {
-            let is_passed_over = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::PassedOver(_));
+            let is_passed_over = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_));
             assert_eq!(is_passed_over, false_one == Some(number));
         }
     }

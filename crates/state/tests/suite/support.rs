@@ -6,7 +6,7 @@ use std::sync::Arc;
 use borsh::BorshDeserialize;
 use bytes::Bytes;
 use checker::Replay;
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use ledger::apply::MemberResult;
 use ledger::batch::BatchRecord;
 use ledger::bundle::{BundleBuilder, BundleLayout};
@@ -98,7 +98,7 @@ impl TestReplica {
 
     /// Applies the log entry that marks a snapshot point, at which replicas export their state.
     pub(crate) fn seal(&mut self) {
-        self.apply_bytes(state::SEAL_ENTRY);
+        self.apply_bytes(state::SNAPSHOT_POINT_ENTRY);
     }
 
     pub(crate) fn apply_bytes(&mut self, entry: &[u8]) {
@@ -124,7 +124,7 @@ impl TestReplica {
             EntryResult::Applied { results, batch, .. } => {
                 (results, batch.map_or_else(Vec::new, |batch| batch.records.clone()))
             }
-            other @ (EntryResult::PassedOver(_)
+            other @ (EntryResult::NotAdmitted(_)
             | EntryResult::Configured { .. }
             | EntryResult::Attested(_)
             | EntryResult::RegistryUpdated
@@ -272,7 +272,7 @@ pub(crate) fn follow(replay: &mut Replay, state: &LedgerState) -> Vec<checker::C
     for batch in replay.frontier().batch + 1..=state.head().batch {
         let record = BatchRecord::try_from_slice(&state.batch_bytes(batch).unwrap().unwrap()).unwrap();
         assert_eq!(record, *state.batch(batch).unwrap().unwrap());
-        for chunk in collect::chunks(&Testimony::of_record(&record).unwrap(), replay) {
+        for chunk in collect::chunks(&BatchClaims::of_record(&record).unwrap(), replay) {
             replay.accept(&chunk).unwrap();
             evidence.push(chunk);
         }

@@ -44,9 +44,9 @@ use crate::{
 };
 
 const FORMAT: &str = "seriatim-kv 2\n";
-const POINTER: &str = "CURRENT_LEDGER";
-const GENERATION: &str = "ledger-";
-const SNAPSHOTS: &str = "snapshots";
+const POINTER_FILE: &str = "CURRENT_LEDGER";
+const GENERATION_PREFIX: &str = "ledger-";
+const SNAPSHOTS_DIRECTORY: &str = "snapshots";
 
 /// A large write goes to RocksDB in parts of this many bytes. It then needs memory for only one part, and can pause
 /// between them.
@@ -54,12 +54,12 @@ const PART_BYTES: usize = 1 << 20;
 /// Key in `Meta` of a row that exists from the first part of a write until its last. RocksDB flushes by itself when it
 /// recovers from a full disk, which cannot be turned off. If the process dies before the next `sync`, this row shows that
 /// the disk holds only a part of a write.
-const INCOMPLETE: &[u8] = b"incomplete-write";
+const INCOMPLETE_WRITE_KEY: &[u8] = b"incomplete-write";
 /// Memtables grow by this many bytes. The allocator would return much larger blocks to the system after every flush,
 /// and touching fresh memory costs more than writing to it.
 const MEMORY_BLOCK_BYTES: usize = 4 << 20;
 /// Approximate overhead of a row in a batch and in the memtable, in bytes, besides its key and value.
-const ROW_BYTES: usize = 48;
+const ROW_OVERHEAD_BYTES: usize = 48;
 
 /// Scans of at least this many rows bypass the block cache. They are part of a full table scan, and would only evict
 /// other blocks.
@@ -156,7 +156,7 @@ impl RocksKv {
         let generation = current_generation(&directory)?;
         discard_other_generations(path, generation)?;
         let content = Generation::open(generation_path(path, generation), directory.is_fresh(), options)?;
-        let snapshots = Snapshots::open(path.join(SNAPSHOTS))?;
+        let snapshots = Snapshots::open(path.join(SNAPSHOTS_DIRECTORY))?;
         if directory.is_fresh() {
             point_to(path, generation)?;
         }
@@ -254,7 +254,7 @@ impl KvStore for RocksKv {
         let (content, root) = (self.shared.content(), &self.shared.directory);
         let pointer = format!("{}\n", content.path.file_name().unwrap_or_default().display());
         let mut findings = root.verify();
-        findings.extend(directory::verify_file(&root.path().join(POINTER), pointer.as_bytes()));
+        findings.extend(directory::verify_file(&root.path().join(POINTER_FILE), pointer.as_bytes()));
         findings
     }
 
@@ -343,10 +343,10 @@ impl<'a> RocksChanges<'a> {
     /// Reserves space for a row of this many bytes. If it does not fit into the current part, that part is written first:
     /// growing the batch beyond its capacity would copy it.
     fn reserve(&mut self, row_bytes: usize) {
-        let bytes = row_bytes + ROW_BYTES;
+        let bytes = row_bytes + ROW_OVERHEAD_BYTES;
         if self.batch_bytes > 0 && self.batch_bytes + bytes > self.part_bytes {
             if !std::mem::replace(&mut self.has_parts, true) {
-                self.batch.put_cf(self.family(Table::Meta), INCOMPLETE, []);
+                self.batch.put_cf(self.family(Table::Meta), INCOMPLETE_WRITE_KEY, []);
             }
             self.write_part(self.part_bytes);
             (self.pause)(WrittenPart { took: self.part_began.elapsed(), written_bytes: self.written_bytes });
@@ -368,7 +368,7 @@ impl<'a> RocksChanges<'a> {
 
     fn finish(mut self) -> Result<(), StorageFault> {
         if self.has_parts {
-            self.batch.delete_cf(self.family(Table::Meta), INCOMPLETE);
+            self.batch.delete_cf(self.family(Table::Meta), INCOMPLETE_WRITE_KEY);
         }
         self.write_part(0);
         self.outcome
@@ -458,7 +458,10 @@ impl Generation {
         let database = DB::open_cf_descriptors(&database, &path, families)
             .map_err(|error| StorageFault::from_rocks_open(error, &path))?;
         let opened = Self { database: Some(database), path, torn: AtomicBool::new(false), expiries };
-        if opened.get_cf(opened.family(Table::Meta), INCOMPLETE).map_err(opened.failed("opening the ledger"))?.is_some()
+        if opened
+            .get_cf(opened.family(Table::Meta), INCOMPLETE_WRITE_KEY)
+            .map_err(opened.failed("opening the ledger"))?
+            .is_some()
         {
             return Err(StorageFault::corruption(
                 &opened.path,
@@ -585,22 +588,22 @@ fn table_options(table: Table, cache: &Cache, options: KvOptions) -> Options {
 }
 
 fn generation_path(root: &Path, generation: u64) -> PathBuf {
-    root.join(format!("{GENERATION}{generation}"))
+    root.join(format!("{GENERATION_PREFIX}{generation}"))
 }
 
 fn point_to(root: &Path, generation: u64) -> Result<(), StorageFault> {
-    directory::replace_file(&root.join(POINTER), format!("{GENERATION}{generation}\n").as_bytes())
+    directory::replace_file(&root.join(POINTER_FILE), format!("{GENERATION_PREFIX}{generation}\n").as_bytes())
 }
 
 /// The current generation; 1 in a directory that was never completed.
 fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
-    let file = directory.path().join(POINTER);
+    let file = directory.path().join(POINTER_FILE);
     let Some(content) = directory::read_optional(&file)? else {
         let missing = || StorageFault::corruption(&file, "the pointer to the current ledger", "the file is missing");
         return if directory.is_fresh() { Ok(1) } else { Err(missing()) };
     };
     let number = std::str::from_utf8(&content).ok().and_then(|text| {
-        let number: u64 = text.strip_prefix(GENERATION)?.strip_suffix('\n')?.parse().ok()?;
+        let number: u64 = text.strip_prefix(GENERATION_PREFIX)?.strip_suffix('\n')?.parse().ok()?;
         // check that the generation exists, because all others are deleted and a corrupt digit would lose the data
         let exists = directory.is_fresh() || generation_path(directory.path(), number).is_dir();
         (exists && number.checked_add(1).is_some()).then_some(number)
@@ -616,8 +619,9 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
 
 /// Removes the generation of an unfinished restore, or the predecessor of a finished one.
 fn discard_other_generations(root: &Path, current: u64) -> Result<(), StorageFault> {
-    let kept = format!("{GENERATION}{current}");
-    for name in directory::names(root)?.into_iter().filter(|name| name.starts_with(GENERATION) && *name != kept) {
+    let kept = format!("{GENERATION_PREFIX}{current}");
+    for name in directory::names(root)?.into_iter().filter(|name| name.starts_with(GENERATION_PREFIX) && *name != kept)
+    {
         directory::remove(&root.join(name))?;
     }
     Ok(())

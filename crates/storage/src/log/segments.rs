@@ -41,7 +41,7 @@ use seams::priority::Priority;
 use seams::stages::Stage;
 use tokio::sync::oneshot;
 
-use self::file::{Active, Header};
+use self::file::{ActiveSegment, SegmentHeader};
 use self::positions::{RecordPosition, RecordPositions};
 use self::reclaimer::Reclaimer;
 use super::{Extent, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey};
@@ -53,7 +53,7 @@ use crate::{
 };
 
 const FORMAT: &str = "seriatim-log 2\n";
-const SEGMENTS: &str = "segments";
+const SEGMENTS_DIRECTORY: &str = "segments";
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
@@ -124,7 +124,7 @@ struct WriteRequest {
 struct SegmentWriter {
     shared: Arc<SegmentLogInner>,
     segments: PathBuf,
-    active: Active,
+    active: ActiveSegment,
     options: LogOptions,
     reclaimer: Reclaimer,
 }
@@ -282,7 +282,7 @@ impl DurableLog {
         assert!(records.next().is_none(), "every written record belongs to an entry");
     }
 
-    fn add_segment(&mut self, header: &Header, path: &Path, end: usize) -> Result<(), StorageFault> {
+    fn add_segment(&mut self, header: &SegmentHeader, path: &Path, end: usize) -> Result<(), StorageFault> {
         let file = File::open(path).map_err(|error| StorageFault::from_io(error, "opening a log segment", path))?;
         let segment = Segment { path: path.to_path_buf(), file: Arc::new(file), newest: None, salt: header.salt, end };
         self.segments.insert(header.number, segment);
@@ -295,8 +295,8 @@ impl DurableLog {
     }
 
     /// The header of the next segment.
-    fn header(&self, number: u64, previous_end: usize) -> Header {
-        Header {
+    fn header(&self, number: u64, previous_end: usize) -> SegmentHeader {
+        SegmentHeader {
             number,
             salt: RandomState::new().hash_one(number),
             previous_end: u64::try_from(previous_end).expect("a segment is shorter than 2^64 bytes"),
@@ -309,13 +309,13 @@ impl DurableLog {
 impl SegmentWriter {
     fn open(path: &Path, identity: &[u8], options: LogOptions) -> Result<(Self, Arc<SegmentLogInner>), StorageFault> {
         let mut directory = Directory::claim(path, FORMAT, identity)?;
-        let segments = path.join(SEGMENTS);
+        let segments = path.join(SEGMENTS_DIRECTORY);
         directory::create(&segments)?;
         directory::discard_partial(&segments)?;
         let (mut durable, last) = Priority::Reduced.run(|| recovery::recover(&segments, directory.is_fresh()))?;
         let (number, previous_end) = last.map_or((1, 0), |(number, end)| (number.saturating_add(1), end));
         let header = durable.header(number, previous_end);
-        let active = Active::create(&segments, &header, options.segment_bytes, 0)?;
+        let active = ActiveSegment::create(&segments, &header, options.segment_bytes, 0)?;
         durable.add_segment(&header, active.path(), active.end())?;
         if let Some((last, end)) = last {
             file::seal(&file::path_of(&segments, last), end)?;
@@ -402,7 +402,7 @@ impl SegmentWriter {
     /// Continues in a new segment that has space for a frame of `frame_bytes` bytes.
     fn roll(&mut self, frame_bytes: usize) -> Result<(), StorageFault> {
         let header = self.shared.durable().header(self.active.number().saturating_add(1), self.active.end());
-        let next = Active::create(&self.segments, &header, self.options.segment_bytes, frame_bytes)?;
+        let next = ActiveSegment::create(&self.segments, &header, self.options.segment_bytes, frame_bytes)?;
         self.shared.durable().add_segment(&header, next.path(), next.end())?;
         let ended = std::mem::replace(&mut self.active, next);
         file::seal(ended.path(), ended.end())
@@ -434,8 +434,8 @@ impl SegmentWriter {
 
     /// Appends an empty frame, so that corruption of the earlier frames cannot be mistaken for an interrupted write.
     fn append_empty_frame(&mut self) -> Result<(), StorageFault> {
-        if self.active.fits(frame::HEAD_BYTES) {
-            self.active.append(frame::HEAD_BYTES, std::iter::empty()).map(drop)
+        if self.active.fits(frame::HEADER_BYTES) {
+            self.active.append(frame::HEADER_BYTES, std::iter::empty()).map(drop)
         } else {
             self.roll(0)
         }
@@ -569,8 +569,8 @@ mod tests {
 
     /// Numbers and lengths of the segment files.
     fn files(root: &Path) -> Vec<(u64, u64)> {
-        let names = directory::names(&root.join(SEGMENTS)).unwrap();
-        let length = |name: &String| std::fs::metadata(root.join(SEGMENTS).join(name)).unwrap().len();
+        let names = directory::names(&root.join(SEGMENTS_DIRECTORY)).unwrap();
+        let length = |name: &String| std::fs::metadata(root.join(SEGMENTS_DIRECTORY).join(name)).unwrap().len();
         names.iter().map(|name| (file::number_of(name).unwrap(), length(name))).collect()
     }
 
@@ -607,7 +607,7 @@ mod tests {
         let before = files(root.path());
         assert!(before.len() > 3, "{before:?}");
         // the log cannot remove this file, because it is already gone
-        std::fs::remove_file(file::path_of(&root.path().join(SEGMENTS), 1)).unwrap();
+        std::fs::remove_file(file::path_of(&root.path().join(SEGMENTS_DIRECTORY), 1)).unwrap();
         block_on(log.append(LogBatch::new().purge_through(18))).unwrap();
         drop(log);
         assert_eq!(files(root.path())[0].0, 2);

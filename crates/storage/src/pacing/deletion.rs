@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit};
 use seams::stages::Stage;
 
-const EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
+const PACED_EXTENSIONS: [&str; 3] = ["sst", "segment", "filter"];
 /// The magic numbers of ext4 and XFS. On other file systems, holding a deleted file open can do harm: NFS, for example,
 /// would keep the file under another name.
-const FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0xEF53, 0x5846_5342];
+const SUPPORTED_FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0xEF53, 0x5846_5342];
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_BYTES: u64 = 1 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ const BACKLOG_STEPS: u64 = 1_024;
 /// The device and the inode of a file.
 type FileId = (u64, u64);
 
-static FILES: Mutex<HeldFiles> = Mutex::new(HeldFiles::new());
+static HELD_FILES: Mutex<HeldFiles> = Mutex::new(HeldFiles::new());
 
 /// A guard that makes deleted files under a directory release their space gradually. Dropping the guard frees the
 /// remaining space at once.
@@ -40,7 +40,7 @@ pub(crate) struct PacedDeletion(PathBuf);
 impl PacedDeletion {
     pub(crate) fn below(directory: &Path) -> Self {
         static THREAD: Once = Once::new();
-        if rustix::fs::statfs(directory).is_ok_and(|found| FILE_SYSTEMS.contains(&found.f_type)) {
+        if rustix::fs::statfs(directory).is_ok_and(|found| SUPPORTED_FILE_SYSTEMS.contains(&found.f_type)) {
             files().directories.push(directory.to_owned());
             // If the thread cannot start, no file is held open, so deletion is simply not paced.
             THREAD.call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run)));
@@ -58,7 +58,7 @@ impl Drop for PacedDeletion {
 }
 
 fn files() -> MutexGuard<'static, HeldFiles> {
-    FILES.lock().unwrap_or_else(PoisonError::into_inner)
+    HELD_FILES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn run() {
@@ -132,7 +132,7 @@ impl HeldFiles {
             } else if kind.is_file()
                 && !self.held.contains_key(&id)
                 && self.held.len() < held_max
-                && path.extension().is_some_and(|found| EXTENSIONS.iter().any(|it| found == *it))
+                && path.extension().is_some_and(|found| PACED_EXTENSIONS.iter().any(|it| found == *it))
                 && let Ok(file) = File::options().write(true).open(&path)
             {
                 let opened = file.metadata()?;

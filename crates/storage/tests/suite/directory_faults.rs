@@ -5,9 +5,9 @@ use std::{fs, path::Path};
 
 use storage::{KvOptions, LogOptions, RocksKv, SegmentLog, StorageFault};
 
-type Open = fn(&Path, &[u8]) -> Result<Box<dyn std::fmt::Debug>, StorageFault>;
+type OpenEngine = fn(&Path, &[u8]) -> Result<Box<dyn std::fmt::Debug>, StorageFault>;
 
-const ENGINES: [(&str, Open); 2] = [
+const ENGINES: [(&str, OpenEngine); 2] = [
     ("log", |path, identity| {
         SegmentLog::open(path, identity, LogOptions::default()).map(|log| -> Box<dyn std::fmt::Debug> { Box::new(log) })
     }),

@@ -10,10 +10,10 @@ use futures::executor::block_on;
 use storage::{LogBatch, LogEngine, LogOptions, MetaKey, SegmentLog, StorageFault};
 
 /// The block size in which segments are written. A segment's header is in its first block.
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 
 fn open(path: &Path) -> Result<SegmentLog, StorageFault> {
-    let options = LogOptions { segment_bytes: 3 * BLOCK, ..LogOptions::default() };
+    let options = LogOptions { segment_bytes: 3 * BLOCK_BYTES, ..LogOptions::default() };
     SegmentLog::open(path, b"cluster a, node 1", options)
 }
 
@@ -171,7 +171,7 @@ fn a_missing_segment_is_a_fault() {
         fs::remove_file(&segments(copy.path())[missing]).unwrap();
         let fault = open(copy.path()).unwrap_err();
         let named = if missing == 0 {
-            matches!(fault, StorageFault::Hole { index: 1, begin: 1, end: 10, .. })
+            matches!(fault, StorageFault::MissingEntry { index: 1, begin: 1, end: 10, .. })
         } else {
             matches!(fault, StorageFault::Corruption { .. }) && fault.to_string().contains("is followed by segment")
         };

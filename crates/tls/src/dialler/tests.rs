@@ -12,10 +12,10 @@ use tokio::time::sleep;
 use super::*;
 use crate::lookup_problems;
 
-const OLD: &str = "127.0.0.1";
-const NEW: &str = "127.0.0.2";
+const OLD_IP: &str = "127.0.0.1";
+const NEW_IP: &str = "127.0.0.2";
 
-struct TestName {
+struct MockHost {
     name: Arc<HostName>,
     results: mpsc::Sender<Vec<SocketAddr>>,
     lookups: Arc<AtomicUsize>,
@@ -23,7 +23,7 @@ struct TestName {
     _listeners: [TcpListener; 2],
 }
 
-impl TestName {
+impl MockHost {
     async fn new(host: &str) -> Self {
         let ((results, receiver), lookups) = (mpsc::channel(), Arc::<AtomicUsize>::default());
         let (receiver, count) = (Mutex::new(receiver), Arc::clone(&lookups));
@@ -31,9 +31,9 @@ impl TestName {
             count.fetch_add(1, Ordering::Relaxed);
             receiver.lock().unwrap().recv().map_err(io::Error::other)
         };
-        let old = TcpListener::bind((OLD, 0)).await.unwrap();
+        let old = TcpListener::bind((OLD_IP, 0)).await.unwrap();
         let port = old.local_addr().unwrap().port();
-        let new = TcpListener::bind((NEW, port)).await.unwrap();
+        let new = TcpListener::bind((NEW_IP, port)).await.unwrap();
         Self { name: HostName::shared_with(host, Box::new(lookup)), results, lookups, port, _listeners: [old, new] }
     }
 
@@ -63,11 +63,11 @@ fn peer(stream: &TcpStream) -> String {
 
 #[tokio::test]
 async fn cancelled_attempts_share_one_lookup_that_outlives_them() {
-    let test = TestName::new("shared.test").await;
+    let test = MockHost::new("shared.test").await;
     for _ in 0..100 {
         assert!(connect_plain("shared.test", test.port).now_or_never().is_none());
     }
-    test.answer(&[OLD]);
+    test.answer(&[OLD_IP]);
     test.name.wait_for_lookup().await;
     assert_eq!(test.lookups.load(Ordering::Relaxed), 1);
     connect_plain("shared.test", test.port).await.unwrap();
@@ -75,7 +75,7 @@ async fn cancelled_attempts_share_one_lookup_that_outlives_them() {
 
 #[tokio::test]
 async fn a_slow_first_lookup_is_reported_and_does_not_count_against_a_timeout() {
-    let test = TestName::new("first.test").await;
+    let test = MockHost::new("first.test").await;
     let waiting = async {
         assert!(test.name.resolve().now_or_never().is_none());
         while !lookup_problems().concat().contains("first.test has been pending") {
@@ -89,7 +89,7 @@ async fn a_slow_first_lookup_is_reported_and_does_not_count_against_a_timeout() 
 
 #[tokio::test]
 async fn the_last_good_address_is_used_during_a_lookup_and_after_its_failure() {
-    let test = TestName::cached("cached.test", &[OLD]).await;
+    let test = MockHost::cached("cached.test", &[OLD_IP]).await;
     connect_plain("cached.test", test.port).await.unwrap();
     test.answer(&[]);
     test.name.wait_for_lookup().await;
@@ -99,7 +99,7 @@ async fn the_last_good_address_is_used_during_a_lookup_and_after_its_failure() {
 
 #[tokio::test]
 async fn a_refused_connection_does_not_wait_for_a_slow_lookup() {
-    let test = TestName::cached("dead.test", &["127.0.0.3"]).await;
+    let test = MockHost::cached("dead.test", &["127.0.0.3"]).await;
     let fault = connect_plain("dead.test", test.port).await.unwrap_err();
     assert!(matches!(fault, ConnectFault::Network(error) if error.kind() == io::ErrorKind::ConnectionRefused));
 }
@@ -107,12 +107,12 @@ async fn a_refused_connection_does_not_wait_for_a_slow_lookup() {
 #[tokio::test]
 async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
     for host in ["hangs.test", "refuses.test", "accepts.test"] {
-        let test = &TestName::cached(host, &[OLD]).await;
+        let test = &MockHost::cached(host, &[OLD_IP]).await;
         let handshake = |stream| async move {
-            if peer(&stream) == NEW {
+            if peer(&stream) == NEW_IP {
                 return Ok(stream);
             }
-            test.answer(&[NEW]);
+            test.answer(&[NEW_IP]);
             test.name.wait_for_lookup().await;
             match host {
                 "hangs.test" => pending().await,
@@ -120,38 +120,38 @@ async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
                 _ => Ok(stream),
             }
         };
-        assert_eq!(peer(&dial(host, test.port, DEFAULT_TIMEOUT, handshake).await.unwrap().0), NEW, "{host}");
+        assert_eq!(peer(&dial(host, test.port, DEFAULT_TIMEOUT, handshake).await.unwrap().0), NEW_IP, "{host}");
     }
 }
 
 #[tokio::test]
 async fn a_silent_address_loses_the_race_and_is_then_tried_last() {
-    let test = TestName::cached("two.test", &[OLD, NEW]).await;
-    let handshake = |stream| async move { if peer(&stream) == NEW { Ok(()) } else { pending().await } };
+    let test = MockHost::cached("two.test", &[OLD_IP, NEW_IP]).await;
+    let handshake = |stream| async move { if peer(&stream) == NEW_IP { Ok(()) } else { pending().await } };
     dial("two.test", test.port, DEFAULT_TIMEOUT, handshake).await.unwrap();
-    assert_eq!(test.order(), [NEW, OLD]);
+    assert_eq!(test.order(), [NEW_IP, OLD_IP]);
 }
 
 #[tokio::test]
 async fn address_families_alternate() {
-    let test = TestName::cached("families.test", &["::1", "::2", "::3", OLD, NEW]).await;
-    assert_eq!(test.order(), ["::1", OLD, "::2", NEW, "::3"]);
+    let test = MockHost::cached("families.test", &["::1", "::2", "::3", OLD_IP, NEW_IP]).await;
+    assert_eq!(test.order(), ["::1", OLD_IP, "::2", NEW_IP, "::3"]);
 }
 
 #[tokio::test]
 async fn a_connection_to_a_cached_address_is_outdated_when_the_name_moves() {
-    let test = TestName::cached("moves.test", &[OLD]).await;
+    let test = MockHost::cached("moves.test", &[OLD_IP]).await;
     let address = format!("http://moves.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
     assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
-    test.answer(&[NEW]);
+    test.answer(&[NEW_IP]);
     test.name.wait_for_lookup().await;
     assert!(dialler.is_outdated());
 }
 
 #[tokio::test]
 async fn a_connection_made_while_lookups_fail_is_outdated_once_the_name_returns_elsewhere() {
-    let test = TestName::cached("returns.test", &[OLD]).await;
+    let test = MockHost::cached("returns.test", &[OLD_IP]).await;
     // the name of a stopped container has no address
     test.answer(&[]);
     test.name.wait_for_lookup().await;
@@ -160,7 +160,7 @@ async fn a_connection_made_while_lookups_fail_is_outdated_once_the_name_returns_
     assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
     // The first result is for a lookup that the connection may have started.
     test.answer(&[]);
-    test.answer(&[NEW]);
+    test.answer(&[NEW_IP]);
     let outdated = async {
         while !dialler.is_outdated() {
             sleep(Duration::from_millis(20)).await;

@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime};
 
 use tempfile::TempDir;
 use tls::{
-    AcceptedStream, ApplicationProtocol, Authority, ConnectFault, Connector, Files, Identity, Issued, OwnFiles, Peer,
-    Role, TlsFault,
+    AcceptedStream, ApplicationProtocol, Authority, ConnectFault, Connector, Files, Identity, IssuedCertificate,
+    OwnFiles, Peer, Role, TlsFault,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-const VALID: Duration = Duration::from_secs(86_400);
+const VALIDITY: Duration = Duration::from_secs(86_400);
 
 struct TestAuthority {
     directory: TempDir,
@@ -28,12 +28,12 @@ impl TestAuthority {
         Self { directory, authority }
     }
 
-    fn issue(&self, role: Role, file: &str) -> Issued {
-        self.authority.issue(role, &[], VALID, self.directory.path(), file).unwrap()
+    fn issue(&self, role: Role, file: &str) -> IssuedCertificate {
+        self.authority.issue(role, &[], VALIDITY, self.directory.path(), file).unwrap()
     }
 
-    fn expired(&self, role: Role, file: &str) -> Issued {
-        let yesterday = SystemTime::now() - VALID;
+    fn expired(&self, role: Role, file: &str) -> IssuedCertificate {
+        let yesterday = SystemTime::now() - VALIDITY;
         self.authority.issue_until(role, &[], yesterday, self.directory.path(), file).unwrap()
     }
 
@@ -128,7 +128,7 @@ async fn a_server_sees_the_same_subject_after_a_renewal() {
         subject.map(|subject| subject.to_string())
     };
     let to = |subject: &str, file: &str| {
-        let issued = ca.authority.issue_to(subject, Role::Client, &[], VALID, ca.directory.path(), file);
+        let issued = ca.authority.issue_to(subject, Role::Client, &[], VALIDITY, ca.directory.path(), file);
         Identity::calling(issued.unwrap().files).unwrap()
     };
     assert_eq!(subject_of(ca.anonymous()).await, None);
@@ -145,7 +145,7 @@ async fn a_server_with_an_unexpected_role_is_refused() {
     let node = serve(server).await;
     let server = Identity::serving(ca.issue(Role::Validator, "validator").files, Role::Validator).unwrap();
     let validator = serve(server).await;
-    let third = Connector::between_roles(ca.anonymous(), || tls::Expectation::Node(3));
+    let third = Connector::between_roles(ca.anonymous(), || tls::ExpectedServerRole::Node(3));
     let refused = refusal_message(connect(&third, "127.0.0.1", node.port()).await);
     assert!(refused.contains("belongs to node 5, not to node 3"), "{refused}");
     let client = Connector::to_nodes(ca.anonymous());
@@ -163,9 +163,10 @@ async fn a_client_certificate_cannot_be_used_by_a_server() {
     assert!(matches!(Identity::serving(issued.files.clone(), Role::Client), Err(TlsFault::Unusable { .. })));
     // even if a process skips the check of its own certificate, its clients refuse it
     let address = serve(Identity::calling(issued.files).unwrap()).await;
-    for connector in
-        [Connector::to_nodes(ca.anonymous()), Connector::between_roles(ca.anonymous(), || tls::Expectation::Server)]
-    {
+    for connector in [
+        Connector::to_nodes(ca.anonymous()),
+        Connector::between_roles(ca.anonymous(), || tls::ExpectedServerRole::Server),
+    ] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not accepted"), "{refused}");
     }
@@ -177,7 +178,7 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
     let server = Identity::serving(ca.issue(Role::Node(1), "node-1").files, Role::Node(1)).unwrap();
     let address = serve(server).await;
     let by_name = Connector::to_nodes(foreign.anonymous());
-    let by_role = Connector::between_roles(foreign.anonymous(), || tls::Expectation::Node(1));
+    let by_role = Connector::between_roles(foreign.anonymous(), || tls::ExpectedServerRole::Node(1));
     let others = Connector::to_others(foreign.anonymous());
     for connector in [by_name, by_role, others] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
@@ -232,14 +233,14 @@ async fn expired_certificates_are_refused_on_both_sides_with_advice() {
 async fn host_names_are_checked_by_clients_but_not_between_roles() {
     let ca = TestAuthority::new();
     let named = [String::from("a.example")];
-    let issued = ca.authority.issue(Role::Node(1), &named, VALID, ca.directory.path(), "node-1").unwrap();
+    let issued = ca.authority.issue(Role::Node(1), &named, VALIDITY, ca.directory.path(), "node-1").unwrap();
     // all of 127.0.0.0/8 is loopback
     let address = serve_at("127.0.0.2:0", Identity::serving(issued.files, Role::Node(1)).unwrap()).await;
     for by_name in [Connector::to_nodes(ca.anonymous()), Connector::to_others(ca.anonymous())] {
         let refused = refusal_message(connect(&by_name, "127.0.0.2", address.port()).await);
         assert!(refused.contains("does not contain the name 127.0.0.2"), "{refused}");
     }
-    let between = Connector::between_roles(ca.anonymous(), || tls::Expectation::Node(1));
+    let between = Connector::between_roles(ca.anonymous(), || tls::ExpectedServerRole::Node(1));
     assert!(connect(&between, "127.0.0.2", address.port()).await.is_ok());
 }
 
@@ -296,7 +297,7 @@ fn an_authority_is_never_replaced_and_its_keys_are_private() {
     assert!(Authority::make(&directory).is_err());
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(directory.join("ca.key")), 0o600);
-    let issued = Authority::open(&directory).unwrap().issue(Role::Prover, &[], VALID, &directory, "prover").unwrap();
+    let issued = Authority::open(&directory).unwrap().issue(Role::Prover, &[], VALIDITY, &directory, "prover").unwrap();
     assert_eq!(mode(issued.files.own.clone().unwrap().key), 0o600);
     // a reopened CA is the same CA
     Identity::serving(issued.files, Role::Prover).unwrap();
@@ -309,7 +310,7 @@ struct MountedSecret {
 }
 
 impl MountedSecret {
-    fn publish(&self, version: &str, issued: &Issued) {
+    fn publish(&self, version: &str, issued: &IssuedCertificate) {
         let data = self.directory.join(version);
         fs::create_dir_all(&data).unwrap();
         let own = issued.files.own.as_ref().unwrap();

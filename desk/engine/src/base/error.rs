@@ -129,7 +129,7 @@ impl EngineError {
 fn depends_on_state(rejection: &Rejection) -> bool {
     // `ValidityTooLong` is the only rule that depends on log time but is checked before sequencing.
     matches!(rejection, Rejection::ValidityTooLong { .. })
-        || explain(rejection.code()).is_some_and(|entry| entry.family == Family::OrderBound)
+        || explain(rejection.code()).is_some_and(|entry| entry.family == Family::Stateful)
 }
 
 impl Display for EngineError {

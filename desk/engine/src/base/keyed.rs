@@ -4,39 +4,39 @@ use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-type KeyedValues<T> = HashMap<[u8; 32], (Arc<T>, usize)>;
+type CountedEntries<T> = HashMap<[u8; 32], (Arc<T>, usize)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Keyed<T>(Mutex<KeyedValues<T>>);
+pub(crate) struct RefCountedMap<T>(Mutex<CountedEntries<T>>);
 
 /// A handle that keeps an entry of a [`RefCountedMap`] alive.
 #[derive(Debug)]
-pub(crate) struct KeyedRef<'a, T> {
-    all: &'a Keyed<T>,
+pub(crate) struct EntryHandle<'a, T> {
+    all: &'a RefCountedMap<T>,
     key: [u8; 32],
     value: Arc<T>,
 }
 
-impl<T: Default> Keyed<T> {
-    pub(crate) fn of(&self, key: [u8; 32]) -> KeyedRef<'_, T> {
+impl<T: Default> RefCountedMap<T> {
+    pub(crate) fn of(&self, key: [u8; 32]) -> EntryHandle<'_, T> {
         let mut values = self.values();
         let (value, users) = values.entry(key).or_default();
         *users += 1;
-        KeyedRef { all: self, key, value: Arc::clone(value) }
+        EntryHandle { all: self, key, value: Arc::clone(value) }
     }
 }
 
-impl<T> Keyed<T> {
+impl<T> RefCountedMap<T> {
     pub(crate) fn if_used(&self, key: &[u8; 32]) -> Option<Arc<T>> {
         self.values().get(key).map(|(value, _)| Arc::clone(value))
     }
 
-    fn values(&self) -> MutexGuard<'_, KeyedValues<T>> {
+    fn values(&self) -> MutexGuard<'_, CountedEntries<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<T> Deref for KeyedRef<'_, T> {
+impl<T> Deref for EntryHandle<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -44,7 +44,7 @@ impl<T> Deref for KeyedRef<'_, T> {
     }
 }
 
-impl<T> Drop for KeyedRef<'_, T> {
+impl<T> Drop for EntryHandle<'_, T> {
     fn drop(&mut self) {
         let mut values = self.all.values();
         match values.get_mut(&self.key) {

@@ -9,19 +9,19 @@ use client::BatchEvents;
 use ledger::{EventKind, Head, LogTime, Sequence, SettlementEvent};
 
 /// The number of seconds for which activity samples are retained.
-pub const PULSE_SECONDS: u64 = 120;
+pub const ACTIVITY_WINDOW_SECONDS: u64 = 120;
 /// The maximum number of latency samples per second. Newer samples overwrite older samples.
-const SAMPLES_MAX: usize = 256;
+const LATENCY_SAMPLES_MAX: usize = 256;
 
 /// Activity statistics for the last [`ACTIVITY_WINDOW_SECONDS`] seconds.
 #[derive(Debug, Default)]
-pub struct Pulse(Mutex<PulseSeconds>);
+pub struct RecentActivity(Mutex<ActivityWindow>);
 
 #[derive(Debug, Default)]
-struct PulseSeconds {
+struct ActivityWindow {
     /// The last head that was seen.
     head: Option<Head>,
-    seconds: BTreeMap<u64, PulseSecond>,
+    seconds: BTreeMap<u64, ActivitySample>,
     /// The total number of settlements since the desk started.
     settlements: u64,
     /// The last batch whose settlements were counted. This prevents double counting when the follower reads a batch
@@ -31,7 +31,7 @@ struct PulseSeconds {
 
 /// The activity statistics of one second.
 #[derive(Debug, Clone, Default)]
-pub struct PulseSecond {
+pub struct ActivitySample {
     /// The number of transactions on the whole ledger.
     pub transactions: u64,
     /// The number of settlements of the parties that the desk follows.
@@ -42,7 +42,7 @@ pub struct PulseSecond {
     pub latencies: Vec<Duration>,
 }
 
-impl Pulse {
+impl RecentActivity {
     pub(crate) fn record_head(&self, head: &Head) {
         let mut all = self.lock();
         let before = all.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
@@ -71,7 +71,7 @@ impl Pulse {
     pub(crate) fn record_instruction(&self, now: LogTime, latency: Duration) {
         let mut all = self.lock();
         let second = all.at(now);
-        match second.latencies.get_mut(second.instructions % SAMPLES_MAX) {
+        match second.latencies.get_mut(second.instructions % LATENCY_SAMPLES_MAX) {
             Some(oldest) => *oldest = latency,
             None => second.latencies.push(latency),
         }
@@ -89,22 +89,22 @@ impl Pulse {
     }
 
     /// Returns the samples of the complete seconds before `now`, oldest first.
-    pub fn until(&self, now: LogTime) -> Vec<PulseSecond> {
+    pub fn until(&self, now: LogTime) -> Vec<ActivitySample> {
         let (all, now) = (self.lock(), now.unix_millis() / 1_000);
-        (now.saturating_sub(PULSE_SECONDS)..now)
+        (now.saturating_sub(ACTIVITY_WINDOW_SECONDS)..now)
             .map(|second| all.seconds.get(&second).cloned().unwrap_or_default())
             .collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, PulseSeconds> {
+    fn lock(&self) -> MutexGuard<'_, ActivityWindow> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl PulseSeconds {
-    fn at(&mut self, time: LogTime) -> &mut PulseSecond {
+impl ActivityWindow {
+    fn at(&mut self, time: LogTime) -> &mut ActivitySample {
         let second = time.unix_millis() / 1_000;
-        while self.seconds.first_key_value().is_some_and(|(first, _)| first + PULSE_SECONDS < second) {
+        while self.seconds.first_key_value().is_some_and(|(first, _)| first + ACTIVITY_WINDOW_SECONDS < second) {
             self.seconds.pop_first();
         }
         self.seconds.entry(second).or_default()

@@ -11,7 +11,7 @@ use super::repeats::FileIndex;
 use crate::instructions::StatedTerms;
 use crate::model::calendar::SettlementDate;
 
-pub(super) const TABLES: &str = "
+pub(super) const SCHEMA_SQL: &str = "
     CREATE TABLE options (
         name TEXT, party BLOB, is_amendment INTEGER, options BLOB NOT NULL, PRIMARY KEY (name, party, is_amendment)
     ) WITHOUT ROWID;";

@@ -7,14 +7,14 @@ use client::plain_text;
 use ledger::{Leg, Party};
 use proto::Problem;
 use rusqlite::params;
-use trades::{CancelledInstruction, FileLine, LineOrder, MessageKeys, NamedThing, WrittenAmount, is_currency_code};
+use trades::{CancelledInstruction, FileLine, LineOrder, MessageKeys, NameRole, WrittenAmount, is_currency_code};
 
-use super::immediate::line_state::LineName;
+use super::immediate::line_state::LineIdentity;
 use super::lines::FileSession;
 use super::repeats::FileIndex;
 use crate::base::error::EngineError;
 
-pub(super) const TABLES: &str = "
+pub(super) const SCHEMA_SQL: &str = "
     CREATE TABLE messages (
         instruction TEXT, party TEXT, account TEXT, counterparty TEXT, given TEXT, received TEXT, PRIMARY KEY (instruction, party)
     ) WITHOUT ROWID;";
@@ -72,7 +72,7 @@ impl FileSession {
         if let Some(owner) = &stated.party {
             return names.party("AcctOwnr", owner);
         }
-        let mut accounts = keys.further_names.iter().filter(|it| it.thing == NamedThing::Party);
+        let mut accounts = keys.further_names.iter().filter(|it| it.thing == NameRole::Party);
         if let Some(party) = accounts.find_map(|it| names.book().party(&it.name).ok()) {
             return Ok(party);
         }
@@ -90,7 +90,11 @@ impl FileSession {
 
     /// Fails if a cancellation request contradicts itself or the instruction that it cancels. The sender may then mean
     /// a different instruction, or a partial cancellation.
-    pub(super) async fn expect_same_instruction(&self, name: &LineName, keys: &MessageKeys) -> Result<(), EngineError> {
+    pub(super) async fn expect_same_instruction(
+        &self,
+        name: &LineIdentity,
+        keys: &MessageKeys,
+    ) -> Result<(), EngineError> {
         let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
         keys.further_names.iter().try_for_each(|further| self.expect_agreement(&legs, party, further))?;
         let Some(stated) = keys.cancelled.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
@@ -119,7 +123,7 @@ impl FileSession {
 
     /// Returns the instruction's legs from the queue, the ledger or this file. The result is empty if the instruction
     /// is not found.
-    async fn instructed_legs(&self, name: &LineName, keys: &MessageKeys) -> Result<Vec<Leg>, EngineError> {
+    async fn instructed_legs(&self, name: &LineIdentity, keys: &MessageKeys) -> Result<Vec<Leg>, EngineError> {
         if let Some(legs) = self.runner.day.for_files().legs_of(name.party, name.own().clone()).await? {
             return Ok(legs);
         }

@@ -23,15 +23,15 @@ use super::immediate::matching::Matcher;
 use super::immediate::stops::LineStop;
 use super::plan::{LinePlan, LineStage, Planner};
 use super::planned::PlannedLine;
-use super::queued::{Keeping, QueuePass};
-use super::repeats::{FileIndex, FileTraits, names_of};
+use super::queued::{QueueMode, QueuePhase};
+use super::repeats::{FileIndex, FileProperties, names_of};
 use super::report::LineReport;
 use super::spool::{Spool, SpoolReader, SpooledFile, spool_failed};
 use crate::base::error::EngineError;
-use crate::base::keyed::Keyed;
+use crate::base::keyed::RefCountedMap;
 use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
 use crate::history::view::Presenter;
-use crate::instructions::{Day, FileMark};
+use crate::instructions::{InstructionService, SourceFile};
 use crate::model::caller::Caller;
 use crate::model::record::SettlementStatus;
 use crate::settle::settler::Settler;
@@ -42,7 +42,7 @@ const IN_FLIGHT_MAX: u16 = 4_096;
 const LINES_PER_READ: usize = 256;
 /// The number of recent settlements that are searched for a message's trade under a different reference. Equals one
 /// page of the journal.
-const COMPARED_MAX: usize = 10_000;
+const COMPARED_SETTLEMENTS_MAX: usize = 10_000;
 
 /// The sender of a file, and the options of the request.
 #[derive(Debug)]
@@ -76,18 +76,18 @@ pub(super) struct FileSession {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
-    pub(super) keeping: Keeping,
-    pub(super) mark: FileMark,
+    pub(super) keeping: QueueMode,
+    pub(super) mark: SourceFile,
     /// The runner's planner, or a version without side effects in a dry run.
     pub(super) planner: Planner,
     pub(super) began: LogTime,
-    pub(super) traits: FileTraits,
+    pub(super) traits: FileProperties,
     /// The queued instructions that this file has held or cancelled.
     stopped: std::sync::Mutex<BTreeSet<u64>>,
     index: Arc<std::sync::Mutex<FileIndex>>,
 }
 
-type BegunLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
+type StartedLine = Result<JoinHandle<(PlannedLine, LineReport)>, Problem>;
 
 /// Executes the lines of trade files.
 #[derive(Debug)]
@@ -98,9 +98,9 @@ pub(crate) struct LineRunner {
     pub(super) journal: Arc<Journal>,
     pub(super) presenter: Arc<Presenter>,
     pub(super) settler: Arc<Settler>,
-    pub(super) day: Arc<Day>,
+    pub(super) day: Arc<InstructionService>,
     pub(super) stopping: CancellationToken,
-    pub(super) trade_locks: Keyed<Mutex<()>>,
+    pub(super) trade_locks: RefCountedMap<Mutex<()>>,
 }
 
 impl LineRunner {
@@ -110,7 +110,7 @@ impl LineRunner {
         matcher: Matcher,
         journal: &Arc<Journal>,
         settler: &Arc<Settler>,
-        day: &Arc<Day>,
+        day: &Arc<InstructionService>,
         stopping: &CancellationToken,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -122,7 +122,7 @@ impl LineRunner {
             day: Arc::clone(day),
             settler: Arc::clone(settler),
             stopping: stopping.clone(),
-            trade_locks: Keyed::default(),
+            trade_locks: RefCountedMap::default(),
         })
     }
 
@@ -138,7 +138,10 @@ impl LineRunner {
         let index = Arc::new(index.into());
         let dry_run = dry_run && !is_planted(Flaw::DryRunSettles);
         let planner = if dry_run { self.planner.trial() } else { self.planner.clone() };
-        let (keeping, mark) = (if keep { Keeping::Asked } else { Keeping::No }, FileMark { id, needs_approval: false });
+        let (keeping, mark) = (
+            if keep { QueueMode::Requested } else { QueueMode::Immediate },
+            SourceFile { id, needs_approval: false },
+        );
         let mut session = FileSession {
             runner: Arc::clone(self),
             caller,
@@ -155,7 +158,7 @@ impl LineRunner {
         let needs_approval = self.day.has_approvals() && Box::pin(session.is_above_approval(source.lines()?)).await?;
         if needs_approval {
             (session.keeping, session.mark.needs_approval) =
-                (if keep { Keeping::Asked } else { Keeping::ForApproval }, true);
+                (if keep { QueueMode::Requested } else { QueueMode::ForApproval }, true);
         }
         let session = Arc::new(session);
         if traits.has_repeats || traits.has_messages {
@@ -223,7 +226,12 @@ impl FileSession {
         for (status, _) in compared.into_iter().filter(|(_, is_needed)| *is_needed) {
             let filter =
                 SettlementFilter { sight: self.caller.sight(), status: Some(status), ..SettlementFilter::default() };
-            let search = JournalSearch { filter, newest_first: true, limit: COMPARED_MAX, ..JournalSearch::default() };
+            let search = JournalSearch {
+                filter,
+                newest_first: true,
+                limit: COMPARED_SETTLEMENTS_MAX,
+                ..JournalSearch::default()
+            };
             let found = self.runner.journal.search(search).await?.records;
             self.with_index(move |index| found.iter().try_for_each(|record| index.note_settlement(record, zone)))
                 .await?;
@@ -288,19 +296,19 @@ impl FileSession {
 
     /// Runs the queueing phases of a queued file, which precede the reports. Stops early if the report receiver is
     /// dropped.
-    async fn keep_all(&self, source: &LineSource, begun: &mpsc::Sender<BegunLine>) -> Result<(), Problem> {
-        if self.keeping == Keeping::No || self.dry_run {
+    async fn keep_all(&self, source: &LineSource, begun: &mpsc::Sender<StartedLine>) -> Result<(), Problem> {
+        if self.keeping == QueueMode::Immediate || self.dry_run {
             return Ok(());
         }
         let has_left = || begun.is_closed();
         for (pass, is_needed) in
-            [(QueuePass::Stop, self.traits.has_holds), (QueuePass::Amend, self.traits.has_amendments)]
+            [(QueuePhase::Stop, self.traits.has_holds), (QueuePhase::Amend, self.traits.has_amendments)]
         {
             if is_needed {
                 self.keep(pass, source.lines()?, has_left).await?;
             }
         }
-        let numbers = self.keep(QueuePass::Begin, source.lines()?, has_left).await?;
+        let numbers = self.keep(QueuePhase::Begin, source.lines()?, has_left).await?;
         self.runner.day.until_at_rest(numbers).await;
         Ok(())
     }
@@ -310,7 +318,7 @@ impl FileSession {
     async fn feed(
         self: &Arc<Self>,
         mut lines: FileLines<SpoolReader>,
-        begun: &mpsc::Sender<BegunLine>,
+        begun: &mpsc::Sender<StartedLine>,
     ) -> Result<(), Problem> {
         let (permits, mut stage) = (Arc::new(Semaphore::new(usize::from(IN_FLIGHT_MAX))), LineStage::Move);
         // For each shared reference, a token that is cancelled when the latest line with that reference finishes.
@@ -357,11 +365,11 @@ impl FileSession {
 
     /// Waits for a line's report. A line that had insufficient funds is retried, because all earlier lines have now
     /// finished and may have supplied the funds.
-    async fn finish(&self, begun: BegunLine, has_settled: bool) -> Result<LineReport, Problem> {
+    async fn finish(&self, begun: StartedLine, has_settled: bool) -> Result<LineReport, Problem> {
         let (line, report) =
             begun?.await.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))?;
         let lacked_funds = matches!(report.error, Some(EngineError::Insufficient(_)))
-            || report.reason == Some(LineReason::CounterpartyLacks);
+            || report.reason == Some(LineReason::CounterpartyInsufficientFunds);
         // Do not retry a proposal after the line that withdraws it.
         Ok(if lacked_funds && has_settled && line.answered_by.is_none() { self.report(&line).await } else { report })
     }

@@ -13,7 +13,7 @@ use trades::{LineOrder, TradeScope, WrittenAmount, WrittenInstruction, WrittenTr
 use crate::base::error::EngineError;
 use crate::history::assets::Assets;
 use crate::history::names::Names;
-use crate::history::references::References;
+use crate::history::references::ReferenceResolver;
 use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
@@ -39,16 +39,16 @@ pub(super) struct LinePlan {
 pub(super) enum LineWork {
     Instruct(Instruction),
     /// The sides that the caller acts for: one or both.
-    Trade(Vec<SideOfTrade>),
+    Trade(Vec<TradeSide>),
     /// Only checks whether the payer has delivered under this reference.
-    Await(Leg, SettlementReference),
+    AwaitDelivery(Leg, SettlementReference),
     /// Cancels an earlier instruction of this party.
     Cancel(Party),
 }
 
 /// A trade as one party sees it.
 #[derive(Debug)]
-pub(super) struct SideOfTrade {
+pub(super) struct TradeSide {
     pub(super) given: Leg,
     pub(super) got: Leg,
     pub(super) reference: SettlementReference,
@@ -66,7 +66,7 @@ pub(super) enum LineStage {
     FollowUp,
 }
 
-impl SideOfTrade {
+impl TradeSide {
     /// The same trade as the counterparty sees it.
     pub(super) fn reversed(&self) -> Self {
         let own = self.proposal.clone();
@@ -98,7 +98,7 @@ impl LinePlan {
     pub(super) const fn stage(&self) -> LineStage {
         match &self.work {
             LineWork::Trade(_) | LineWork::Cancel(_) => LineStage::Move,
-            LineWork::Await(..) => LineStage::FollowUp,
+            LineWork::AwaitDelivery(..) => LineStage::FollowUp,
             LineWork::Instruct(instruction) => match instruction.action {
                 InstructionAction::Issue => LineStage::Issue,
                 InstructionAction::Pay
@@ -180,7 +180,12 @@ impl Planner {
                 let [payer, amount, receiver] = self.presenter.leg_words(&leg).await?;
                 let sentence = format!("{receiver} expects {amount} from {payer}");
                 let reference = self.resolver.references().known(leg.payer, &required()?).await?;
-                Ok(LinePlan { sentence, work: LineWork::Await(leg, reference), legs: vec![leg], references: vec![] })
+                Ok(LinePlan {
+                    sentence,
+                    work: LineWork::AwaitDelivery(leg, reference),
+                    legs: vec![leg],
+                    references: vec![],
+                })
             }
         }
     }
@@ -277,7 +282,7 @@ impl Planner {
                     earlier_references: Vec::new(),
                     further: FurtherReferences::default(),
                 };
-                SideOfTrade { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
+                TradeSide { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
             };
         if written.scope == TradeScope::Swap {
             swap_signers(&self.names, caller, [party, other])?;
@@ -313,7 +318,7 @@ impl Planner {
         &self.presenter
     }
 
-    pub(super) fn references(&self) -> &References {
+    pub(super) fn references(&self) -> &ReferenceResolver {
         self.resolver.references()
     }
 

@@ -3,14 +3,14 @@
 use client::{look_alike, plain_text, quoted_text};
 use ledger::{LogTime, Party};
 use proto::{Problem, ProblemKind};
-use trades::{FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing};
+use trades::{AdditionalName, FileLine, LineDue, LineOrder, MessageKeys, NameRole, QueuedTerms};
 
 use super::amendments::AmendedRows;
 use super::immediate::counterparts::Counterpart;
-use super::immediate::line_state::LineName;
+use super::immediate::line_state::LineIdentity;
 use super::lines::FileSession;
 use super::plan::{LinePlan, LineWork};
-use super::repeats::{OtherLines, ReferenceUse};
+use super::repeats::{ReferenceUse, RelatedLines};
 use crate::base::error::EngineError;
 use crate::model::reference_forms::forms;
 use crate::model::written_terms::WrittenTerms;
@@ -26,7 +26,7 @@ pub(super) struct PlannedLine {
     /// The party that sent a sese.020 cancellation request, even if the request is rejected.
     pub(super) canceller: Option<Party>,
     pub(super) written: WrittenTerms,
-    pub(super) kept: KeptTerms,
+    pub(super) kept: QueuedTerms,
     /// Whether the line should be queued, if it is not queued already.
     pub(super) is_keepable: bool,
     /// The party and number of each queued instruction that has one of the line's references.
@@ -36,8 +36,8 @@ pub(super) struct PlannedLine {
     /// The rows that this line amends. Empty unless `amended_by` is this line.
     pub(super) amended: AmendedRows,
     /// The line's identity for each party that it acts for.
-    pub(super) names: Vec<LineName>,
-    pub(super) others: OtherLines,
+    pub(super) names: Vec<LineIdentity>,
+    pub(super) others: RelatedLines,
     pub(super) counterpart: Option<Counterpart>,
     /// The number of the line that accepts, rejects or withdraws this line's proposal.
     pub(super) answered_by: Option<u64>,
@@ -104,7 +104,7 @@ impl FileSession {
             let plan = self.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
             let names = match &message {
                 Some(message) => Box::pin(self.names_of_message(&plan, message)).await?,
-                None => plan.references.iter().map(|(party, it)| LineName::of_row(*party, it.clone())).collect(),
+                None => plan.references.iter().map(|(party, it)| LineIdentity::of_row(*party, it.clone())).collect(),
             };
             if due == LineDue::Now || has_come {
                 expect_own_column(reference.as_deref().unwrap_or_default(), &earlier_references, &names)?;
@@ -130,7 +130,7 @@ impl FileSession {
             message,
             written,
             names,
-            others: OtherLines::default(),
+            others: RelatedLines::default(),
             counterpart: None,
             answered_by: None,
             may_be_stopped: false,
@@ -145,21 +145,21 @@ impl FileSession {
     }
 
     /// Returns the identity of a message's line. A message acts for only one party.
-    async fn names_of_message(&self, plan: &LinePlan, message: &MessageKeys) -> Result<Vec<LineName>, EngineError> {
+    async fn names_of_message(&self, plan: &LinePlan, message: &MessageKeys) -> Result<Vec<LineIdentity>, EngineError> {
         let (party, trade) = match (&plan.work, plan.references.first()) {
             (LineWork::Cancel(party), _) => {
                 let name = self.named(*party, &message.instruction, true).await?;
                 Box::pin(self.expect_same_instruction(&name, message)).await?;
                 return Ok(vec![name]);
             }
-            (LineWork::Await(leg, reference), _) => (leg.receiver, reference.clone()),
+            (LineWork::AwaitDelivery(leg, reference), _) => (leg.receiver, reference.clone()),
             (_, Some((party, reference))) => (*party, reference.clone()),
             (_, None) => return Ok(Vec::new()),
         };
         self.runner.planner.check_acts_for(&*self.caller, &party)?;
         message.further_names.iter().try_for_each(|name| self.expect_agreement(&plan.legs, party, name))?;
         let instruction = self.runner.planner.references().own(party, &forms("TxId", &message.instruction)?).await?;
-        Ok(vec![LineName {
+        Ok(vec![LineIdentity {
             party,
             trade,
             instruction: Some(instruction),
@@ -168,20 +168,23 @@ impl FileSession {
     }
 
     /// Builds a line identity from only a party and a reference.
-    pub(super) async fn named(&self, party: Party, text: &str, is_message: bool) -> Result<LineName, EngineError> {
+    pub(super) async fn named(&self, party: Party, text: &str, is_message: bool) -> Result<LineIdentity, EngineError> {
         let reference = self.runner.planner.references().known(party, &forms("reference", text)?).await?;
-        Ok(LineName { instruction: is_message.then(|| reference.clone()), ..LineName::of_row(party, reference) })
+        Ok(LineIdentity {
+            instruction: is_message.then(|| reference.clone()),
+            ..LineIdentity::of_row(party, reference)
+        })
     }
 
     pub(super) fn expect_agreement(
         &self,
         legs: &[ledger::Leg],
         party: Party,
-        further: &FurtherName,
+        further: &AdditionalName,
     ) -> Result<(), Problem> {
         let book = self.runner.matcher.names().book();
         let refusal = |why: String| Err(Problem::bad_request(&further.field, format!("{:?} {why}", further.name)));
-        if further.thing == NamedThing::Security {
+        if further.thing == NameRole::Security {
             let is_other = book
                 .asset(&further.name)
                 .is_ok_and(|named| !legs.is_empty() && legs.iter().all(|leg| leg.asset != named));
@@ -192,7 +195,7 @@ impl FileSession {
             };
         }
         let mut parties = legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).chain([party]);
-        let Some(wanted) = parties.find(|it| (*it == party) == (further.thing == NamedThing::Party)) else {
+        let Some(wanted) = parties.find(|it| (*it == party) == (further.thing == NameRole::Party)) else {
             return Ok(());
         };
         let wanted_name = book.party_text(&wanted);
@@ -210,7 +213,7 @@ impl FileSession {
 
 /// Fails if a row is on the ledger under the text of another column, which an earlier release or mapping used as the
 /// reference. Such a row could be either a resubmission or a new row with an equal cell.
-fn expect_own_column(written: &str, earlier: &[String], names: &[LineName]) -> Result<(), EngineError> {
+fn expect_own_column(written: &str, earlier: &[String], names: &[LineIdentity]) -> Result<(), EngineError> {
     // a misread encoding changes neither digits nor plain ASCII
     let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
     let is_misread = |text: &str| !written.is_ascii() && digits(text) == digits(written);

@@ -17,7 +17,7 @@ mod state;
 use futures::{StreamExt, stream};
 use ledger::{Party, SettlementReference};
 use proto::{Problem, ProblemKind};
-use trades::{FileLines, KeptStatus, LineDue, LineReason, LineStatus};
+use trades::{FileLines, LineDue, LineReason, LineStatus, QueuedStatus};
 
 use super::lines::FileSession;
 use super::plan::LineWork;
@@ -29,19 +29,19 @@ use super::sums::movements_of;
 use crate::base::error::EngineError;
 use crate::instructions::LineRequest;
 use crate::model::reference_forms::forms;
-use crate::model::request::{KeptChange, KeptRequest};
+use crate::model::request::{QueuedChange, QueuedRequest};
 
 /// The number of lines that are queued together, so that their priorities apply among them.
-const TOGETHER_MAX: usize = 1_024;
+const ADMISSION_BATCH_LINES_MAX: usize = 1_024;
 /// The maximum number of lines whose changes or checks run concurrently.
-const SIDE_BY_SIDE_MAX: usize = 256;
+const CONCURRENT_LINES_MAX: usize = 256;
 
 /// Whether a file's new lines are queued, and why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keeping {
-    No,
+pub(super) enum QueueMode {
+    Immediate,
     /// The sender asked for the file to be queued.
-    Asked,
+    Requested,
     /// The file is queued only because it needs an approval. Held lines are not queued, and the sender must resend
     /// them.
     ForApproval,
@@ -49,18 +49,18 @@ pub(super) enum Keeping {
 
 /// One scan over a queued file, before its lines are reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum QueuePass {
+pub(super) enum QueuePhase {
     Stop,
     Amend,
     Begin,
 }
 
-impl QueuePass {
-    const fn of(change: &KeptChange) -> Self {
+impl QueuePhase {
+    const fn of(change: &QueuedChange) -> Self {
         match change {
-            KeptChange::Hold | KeptChange::Cancel => Self::Stop,
-            KeptChange::Amend(_) => Self::Amend,
-            KeptChange::Release | KeptChange::Approve => Self::Begin,
+            QueuedChange::Hold | QueuedChange::Cancel => Self::Stop,
+            QueuedChange::Amend(_) => Self::Amend,
+            QueuedChange::Release | QueuedChange::Approve => Self::Begin,
         }
     }
 }
@@ -91,7 +91,7 @@ impl FileSession {
     /// Attaches to each line the queued instructions that have its references.
     pub(super) async fn find_kept(&self, lines: &mut [(PlannedLine, Vec<String>)]) -> Result<(), Problem> {
         let is_named =
-            |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::Await(..)));
+            |line: &PlannedLine| line.plan.as_ref().is_ok_and(|plan| !matches!(plan.work, LineWork::AwaitDelivery(..)));
         let names = lines.iter().filter(|(line, _)| is_named(line)).flat_map(|(line, _)| &line.names);
         let mut numbers = self
             .runner
@@ -147,14 +147,14 @@ impl FileSession {
     /// errors are left to its report.
     pub(super) async fn keep(
         &self,
-        pass: QueuePass,
+        pass: QueuePhase,
         mut lines: FileLines<SpoolReader>,
         has_left: impl Fn() -> bool,
     ) -> Result<Vec<u64>, Problem> {
         let mut numbers = Vec::new();
         loop {
             let mut together = Vec::new();
-            while together.len() < TOGETHER_MAX {
+            while together.len() < ADMISSION_BATCH_LINES_MAX {
                 let read;
                 (read, lines) = self.read(lines).await?;
                 if read.is_empty() {
@@ -169,8 +169,9 @@ impl FileSession {
                 return Err(Problem::new(ProblemKind::ShuttingDown, "the desk is shutting down: send the file again"));
             }
             let steps: Vec<_> = together.iter().map(|line| Box::pin(self.take_step(pass, line))).collect();
-            let requests: Vec<Option<KeptRequest>> = stream::iter(steps).buffered(SIDE_BY_SIDE_MAX).collect().await;
-            let requests: Vec<KeptRequest> = requests.into_iter().flatten().collect();
+            let requests: Vec<Option<QueuedRequest>> =
+                stream::iter(steps).buffered(CONCURRENT_LINES_MAX).collect().await;
+            let requests: Vec<QueuedRequest> = requests.into_iter().flatten().collect();
             if !requests.is_empty() {
                 let admitted = Box::pin(self.runner.day.admit_all(&*self.caller, &requests)).await;
                 let held = requests.iter().zip(&admitted).filter(|(request, _)| request.hold);
@@ -182,14 +183,18 @@ impl FileSession {
     }
 
     /// Applies the line's changes for this phase, and returns the new instruction to queue, if any.
-    async fn take_step(&self, pass: QueuePass, line: &PlannedLine) -> Option<KeptRequest> {
+    async fn take_step(&self, pass: QueuePhase, line: &PlannedLine) -> Option<QueuedRequest> {
         self.change_kept(line, Some(pass)).await.ok()?;
-        if pass == QueuePass::Begin { self.new_request(line).await.ok()? } else { None }
+        if pass == QueuePhase::Begin { self.new_request(line).await.ok()? } else { None }
     }
 
     /// Updates the line's queued instructions to match the line, and returns the changes. A dry run only validates the
     /// changes.
-    async fn change_kept(&self, line: &PlannedLine, only: Option<QueuePass>) -> Result<Vec<KeptChange>, EngineError> {
+    async fn change_kept(
+        &self,
+        line: &PlannedLine,
+        only: Option<QueuePhase>,
+    ) -> Result<Vec<QueuedChange>, EngineError> {
         let (day, mut made) = (&self.runner.day, Vec::new());
         let mut numbers: Vec<u64> = line.known.iter().map(|(_, number)| *number).collect();
         numbers.dedup();
@@ -203,8 +208,10 @@ impl FileSession {
             terms: None,
             as_new: None,
         };
-        let has_terms =
-            !stop.cancels && line.superseded_by().is_none() && !line.is_contradicted() && only != Some(QueuePass::Stop);
+        let has_terms = !stop.cancels
+            && line.superseded_by().is_none()
+            && !line.is_contradicted()
+            && only != Some(QueuePhase::Stop);
         for is_stop in [true, false].into_iter().filter(|is_stop| !numbers.is_empty() && (*is_stop || has_terms)) {
             let terms =
                 line.plan.as_ref().ok().filter(|_| !is_stop).map(|plan| self.stated_terms(line, plan)).transpose()?;
@@ -214,8 +221,9 @@ impl FileSession {
             for number in &numbers {
                 wish.is_stop_recorded = self.dry_run || self.stopped().contains(number);
                 let mut changes = day.for_files().changes_for(&*self.caller, *number, &wish).await?;
-                changes.retain(|change| (QueuePass::of(change) == QueuePass::Stop) == is_stop);
-                for change in changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePass::of(change)))
+                changes.retain(|change| (QueuePhase::of(change) == QueuePhase::Stop) == is_stop);
+                for change in
+                    changes.into_iter().filter(|change| only.is_none_or(|pass| pass == QueuePhase::of(change)))
                 {
                     match Box::pin(day.change_by_file(&self.caller, *number, &change, self.mark, self.dry_run)).await {
                         // The instruction has settled, as its report will say. Only a line that requests a cancellation
@@ -232,7 +240,7 @@ impl FileSession {
 
     /// Returns the report for a line that is or becomes a queued instruction, and `None` for any other line.
     pub(super) async fn report_kept(&self, line: &PlannedLine) -> Option<LineReport> {
-        if line.known.is_empty() && self.keeping == Keeping::No {
+        if line.known.is_empty() && self.keeping == QueueMode::Immediate {
             return None;
         }
         let mut report = LineReport::new(line.number, line.reference.clone());
@@ -301,9 +309,9 @@ impl FileSession {
 
     /// In a queued file, reports a line that was cancelled before it was queued as `cancelled` too.
     pub(super) fn name_as_kept(&self, mut report: LineReport) -> LineReport {
-        if self.keeping == Keeping::Asked && report.status == LineStatus::NotDue {
+        if self.keeping == QueueMode::Requested && report.status == LineStatus::NotDue {
             match report.reason == Some(LineReason::Cancelled) {
-                true => report.kept = Some(state::outcome_of(KeptStatus::Cancelled)),
+                true => report.kept = Some(state::outcome_of(QueuedStatus::Cancelled)),
                 false => report.remark("not queued"),
             }
         }

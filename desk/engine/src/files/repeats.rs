@@ -43,7 +43,7 @@ pub(super) enum ReferenceUse {
 
 /// The other lines of a file that have the same reference as a given line.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct OtherLines {
+pub(super) struct RelatedLines {
     /// The line with the strongest stop: a cancellation, then a hold, then a delay.
     pub(super) stop: Option<(u64, ReferenceUse)>,
     /// A line that has different content, or is unreadable.
@@ -54,7 +54,7 @@ pub(super) struct OtherLines {
 
 /// Properties of a file that are found in the first scan.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct FileTraits {
+pub(super) struct FileProperties {
     pub(super) has_repeats: bool,
     pub(super) has_messages: bool,
     pub(super) has_receipts: bool,
@@ -74,7 +74,7 @@ impl FileIndex {
         let connection = disk
             .scratch_database(
                 path,
-                &[TABLES, amendments::TABLES, super::cancellations::TABLES, counterparts::TABLES].concat(),
+                &[TABLES, amendments::SCHEMA_SQL, super::cancellations::SCHEMA_SQL, counterparts::SCHEMA_SQL].concat(),
             )
             .map_err(spool_failed)?;
         connection.set_prepared_statement_cache_capacity(32);
@@ -82,8 +82,8 @@ impl FileIndex {
     }
 
     /// Counts the lines with each reference, and records the proposals that lines respond to.
-    pub(super) fn count(&self, lines: FileLines<SpoolReader>) -> Result<FileTraits, Problem> {
-        let mut traits = FileTraits::default();
+    pub(super) fn count(&self, lines: FileLines<SpoolReader>) -> Result<FileProperties, Problem> {
+        let mut traits = FileProperties::default();
         for line in lines {
             let line = line.map_err(spool_failed)?;
             traits.has_messages |= line.message.is_some();
@@ -130,8 +130,8 @@ impl FileIndex {
         Ok(())
     }
 
-    pub(super) fn other_lines(&self, line: &PlannedLine) -> rusqlite::Result<OtherLines> {
-        let (mut found, content) = (OtherLines::default(), content_of(line));
+    pub(super) fn other_lines(&self, line: &PlannedLine) -> rusqlite::Result<RelatedLines> {
+        let (mut found, content) = (RelatedLines::default(), content_of(line));
         for (name, party) in line.keys() {
             let Some(party) = party else { continue };
             let other = self.about(&name, &party, &content)?;
@@ -143,8 +143,8 @@ impl FileIndex {
     }
 
     /// Returns the lines that use a party's reference, classified by comparing their content hash with `content`.
-    pub(super) fn about(&self, name: &str, party: &Party, content: &[u8; 32]) -> rusqlite::Result<OtherLines> {
-        let mut found = OtherLines::default();
+    pub(super) fn about(&self, name: &str, party: &Party, content: &[u8; 32]) -> rusqlite::Result<RelatedLines> {
+        let mut found = RelatedLines::default();
         let query =
             "SELECT kind, content = ?3, line FROM uses WHERE name = ?1 AND party = ?2 ORDER BY kind DESC LIMIT 6";
         for party in [Some(party), None] {

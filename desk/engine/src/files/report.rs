@@ -7,7 +7,7 @@ use client::strategy::Unsettled;
 use futures::{Stream, StreamExt, stream};
 use proto::Problem;
 use trades::{
-    AnswerWriter, FileReview, KeptOutcome, LineOutcome, LineReason, LineStatus, SettledAmounts, TableReading,
+    FileReview, LineOutcome, LineReason, LineStatus, QueuedOutcome, ReadingReport, ResponseWriter, SettledAmounts,
     UnreadableFile, WrittenAmount,
 };
 
@@ -16,7 +16,7 @@ use super::sums::{FileSumView, LineMovement};
 use crate::base::disk::DeskDisk;
 use crate::base::error::EngineError;
 use crate::history::view::SettlementView;
-use crate::instructions::KeptView;
+use crate::instructions::QueuedView;
 use crate::model::calendar::DeskTimeZone;
 use crate::model::record::SettlementStatus;
 use crate::model::written_terms::WrittenTerms;
@@ -36,9 +36,9 @@ pub struct LineReport {
     /// The line's settlement status.
     pub status: LineStatus,
     /// A more detailed status than `status`, if the line is queued and has not settled.
-    pub kept: Option<KeptOutcome>,
+    pub kept: Option<QueuedOutcome>,
     /// The line's queued instruction.
-    pub instruction: Option<Box<KeptView>>,
+    pub instruction: Option<Box<QueuedView>>,
     /// Whether the line's hold, cancellation or other change applies only at this desk.
     pub local_only: bool,
     /// The line's open or completed settlement.
@@ -52,7 +52,7 @@ pub struct LineReport {
     /// Why the line has not settled. Determines the ISO 20022 reason code.
     pub reason: Option<LineReason>,
     /// How the columns or elements were read. Only the first report on a file has it.
-    pub reading: Option<Box<TableReading>>,
+    pub reading: Option<Box<ReadingReport>>,
     /// The totals that the whole file would move. Set only in the last report of a dry run, and only on request.
     pub sums: Option<Vec<FileSumView>>,
     /// The party that sent the line's message.
@@ -179,14 +179,17 @@ impl LineReport {
         let lacks = matches!(&error, EngineError::Insufficient(_))
             || matches!(&error, EngineError::NotSent(why) if matches!(**why, Unsettled::Shortage(_)));
         let is_taken = matches!(&error, EngineError::ReferenceTaken(_));
-        let reason = lacks.then_some(LineReason::Lacks).or(is_taken.then_some(LineReason::Reference)).or(self.reason);
+        let reason = lacks
+            .then_some(LineReason::PartyInsufficientFunds)
+            .or(is_taken.then_some(LineReason::Reference))
+            .or(self.reason);
         Self { status: LineStatus::Failed, kept: None, error: Some(error), reason, ..self }
     }
 }
 
 /// Writes the response to a trade file, in the same format as that file.
 #[derive(Debug)]
-pub struct FileAnswer {
+pub struct ResponseFile {
     /// The value for `Content-Type`, including the charset.
     pub media_type: String,
     /// The file extension: `csv` or `xml`.
@@ -194,10 +197,10 @@ pub struct FileAnswer {
     disk: Arc<dyn DeskDisk>,
     zone: DeskTimeZone,
     /// `None` after a failure.
-    writer: Option<Box<AnswerWriter<SpoolReader>>>,
+    writer: Option<Box<ResponseWriter<SpoolReader>>>,
 }
 
-impl FileAnswer {
+impl ResponseFile {
     pub(super) fn new(
         disk: &Arc<dyn DeskDisk>,
         review: &FileReview,

@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The number of bytes read per call to the blocking thread.
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// The size of the write buffer.
-const WRITE_BYTES: usize = 64 * 1024;
+const WRITE_BUFFER_BYTES: usize = 64 * 1024;
 /// How long an upload may pause.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -111,7 +111,7 @@ impl Spool {
         write: impl FnOnce(&mut dyn Write) -> Result<T, E>,
     ) -> Result<(T, SpooledFile), E> {
         let file = SpooledFile { disk: Arc::clone(&self.disk), file: self.disk.scratch_file(path)?, bytes: 0 };
-        let mut output = BufWriter::with_capacity(WRITE_BYTES, SpoolWriter(file));
+        let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, SpoolWriter(file));
         let result = write(&mut output)?;
         Ok((result, output.into_inner().map_err(io::IntoInnerError::into_error)?.0))
     }

@@ -13,7 +13,7 @@ use crate::history::assets::Assets;
 use crate::history::holdings::{HeldAssets, Holdings};
 use crate::history::names::Names;
 use crate::model::instruction::InstructionAction;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 /// The maximum number of party and asset pairs in a preview. A file may name millions.
 const SUMS_MAX: usize = 10_000;
@@ -63,7 +63,7 @@ pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovem
     let acts_for = |party: Party| line.names.iter().any(|name| name.party == party);
     let legs = plan.legs.iter().copied();
     match &plan.work {
-        LineWork::Await(..) | LineWork::Cancel(_) => Vec::new(),
+        LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => Vec::new(),
         LineWork::Instruct(it) if it.action == InstructionAction::Issue => legs.map(Receives).collect(),
         LineWork::Instruct(it) if it.action == InstructionAction::Pay => {
             legs.flat_map(|leg| [Delivers(leg), Receives(leg)]).collect()
@@ -134,6 +134,6 @@ impl FileSums {
 }
 
 /// Whether the desk holds the party's key and the caller may see the party's totals and funds.
-pub(super) fn is_summed(names: &Names, sight: &Sight, party: &Party) -> bool {
+pub(super) fn is_summed(names: &Names, sight: &Visibility, party: &Party) -> bool {
     sight.includes(party) && names.is_own(party)
 }

@@ -18,19 +18,19 @@ use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
 use tokio::time::Instant;
 
-use crate::base::keyed::Keyed;
+use crate::base::keyed::RefCountedMap;
 use crate::base::shared_read::SharedRead;
 use crate::history::journal::Journal;
 use crate::history::names::Names;
 use crate::model::record::SettlementRecord;
 
 /// How long the absence of an asset description is cached, unless a caller expires it sooner.
-const UNDESCRIBED_FOR: Duration = Duration::from_secs(1);
+const UNDESCRIBED_TTL: Duration = Duration::from_secs(1);
 /// The cache is cleared at this size, because any party can send new assets to the desk's parties.
-const ASSETS_MAX: usize = 100_000;
+const CACHED_ASSETS_MAX: usize = 100_000;
 
 #[derive(Debug, Clone)]
-struct KnownAsset {
+struct CachedAsset {
     status: AssetStatus,
     /// Whether this desk has read amounts of the asset in minor units, because the asset had no description.
     was_counted: bool,
@@ -39,7 +39,7 @@ struct KnownAsset {
     generation: u64,
 }
 
-impl KnownAsset {
+impl CachedAsset {
     fn decimals(&self) -> Option<u8> {
         self.status.description.as_ref().map(|description| description.decimals)
     }
@@ -93,10 +93,10 @@ pub struct Assets {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<Names>,
-    known: Mutex<HashMap<AssetType, KnownAsset>>,
+    known: Mutex<HashMap<AssetType, CachedAsset>>,
     /// Counts the calls of [`Self::expire`].
     generation: AtomicU64,
-    questions: Keyed<SharedRead<Result<KnownAsset, Problem>>>,
+    questions: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
 }
 
 impl Assets {
@@ -107,7 +107,7 @@ impl Assets {
             names: Arc::clone(names),
             known: Mutex::default(),
             generation: AtomicU64::new(0),
-            questions: Keyed::default(),
+            questions: RefCountedMap::default(),
         })
     }
 
@@ -252,15 +252,15 @@ impl Assets {
         Ok((number, self.names.asset(field, asset)?))
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<AssetType, KnownAsset>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<AssetType, CachedAsset>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_recent(&self, known: &KnownAsset) -> bool {
-        known.generation == self.generation.load(Ordering::Relaxed) && known.asked_at.elapsed() < UNDESCRIBED_FOR
+    fn is_recent(&self, known: &CachedAsset) -> bool {
+        known.generation == self.generation.load(Ordering::Relaxed) && known.asked_at.elapsed() < UNDESCRIBED_TTL
     }
 
-    async fn recent(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+    async fn recent(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let known = self.lock().get(asset).filter(|known| known.decimals().is_some() || self.is_recent(known)).cloned();
         match known {
             Some(known) => Ok(known),
@@ -270,12 +270,12 @@ impl Assets {
     }
 
     /// Returns the response to a query that is sent after this call started. At most one query per asset is in flight.
-    async fn ask(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+    async fn ask(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let questions = self.questions.of(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
         questions.answer(self.query(asset)).await
     }
 
-    async fn query(&self, asset: &AssetType) -> Result<KnownAsset, Problem> {
+    async fn query(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
         let (asked_at, generation) = (Instant::now(), self.generation.load(Ordering::Relaxed));
         let before = self.lock().get(asset).cloned();
         let status = self.status(asset, before.as_ref().map(|known| &known.status)).await?;
@@ -285,10 +285,10 @@ impl Assets {
         };
         let mut all = self.lock();
         let was_counted = was_counted || all.get(asset).is_some_and(|known| known.was_counted);
-        if all.len() >= ASSETS_MAX {
+        if all.len() >= CACHED_ASSETS_MAX {
             all.clear();
         }
-        let known = KnownAsset { status, was_counted, asked_at, generation };
+        let known = CachedAsset { status, was_counted, asked_at, generation };
         all.insert(*asset, known.clone());
         Ok(known)
     }

@@ -19,14 +19,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::base::error::EngineError;
-use crate::base::recent_activity::Pulse;
+use crate::base::recent_activity::RecentActivity;
 use crate::model::calendar::{BusinessDays, DeskTimeZone, SettlementDate};
 use crate::model::marker::{add_marker, marker_reference, single_use_key};
 
 /// A larger difference between two clocks is a wrong clock, not drift.
-const JUMP_MS: u64 = 60_000;
+const CLOCK_JUMP_THRESHOLD_MS: u64 = 60_000;
 /// A local clock that is this close to the last batch's time needs no calibration.
-const AGREEMENT_MS: u64 = 5_000;
+const CLOCK_TOLERANCE_MS: u64 = 5_000;
 /// How long a caller waits for the ledger's time to advance.
 const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -43,7 +43,7 @@ struct Calibration {
 #[derive(Debug)]
 pub(crate) struct Calendar {
     client: Client,
-    pulse: Arc<Pulse>,
+    pulse: Arc<RecentActivity>,
     days: watch::Sender<Arc<BusinessDays>>,
     /// The latest log time seen, in milliseconds.
     latest: AtomicU64,
@@ -53,7 +53,7 @@ pub(crate) struct Calendar {
 }
 
 impl Calendar {
-    pub(crate) fn new(client: &Client, pulse: &Arc<Pulse>, days: BusinessDays) -> Arc<Self> {
+    pub(crate) fn new(client: &Client, pulse: &Arc<RecentActivity>, days: BusinessDays) -> Arc<Self> {
         let (latest, calibration, advancing) = Default::default();
         let days = watch::Sender::new(Arc::new(days));
         Arc::new(Self { client: client.clone(), pulse: Arc::clone(pulse), days, latest, calibration, advancing })
@@ -95,7 +95,7 @@ impl Calendar {
     /// Returns a timestamp for history entries: the local time, corrected if the local clock is known to be wrong.
     pub(crate) fn timestamp(&self) -> LogTime {
         let (local, estimate) = (self.client.now(), self.estimate());
-        if local.unix_millis().abs_diff(estimate.unix_millis()) > JUMP_MS { estimate } else { local }
+        if local.unix_millis().abs_diff(estimate.unix_millis()) > CLOCK_JUMP_THRESHOLD_MS { estimate } else { local }
     }
 
     /// Makes the ledger's time reach `time`, if that seems to have passed. Check [`Self::ledger_time`] afterwards.
@@ -119,9 +119,10 @@ impl Calendar {
     fn offset_ms(&self) -> Option<i64> {
         let (local, mut known) = (self.client.now(), self.calibration.lock().unwrap_or_else(PoisonError::into_inner));
         known.take_if(|it| {
-            it.local.plus_millis(millis(it.at.elapsed())).unix_millis().abs_diff(local.unix_millis()) > JUMP_MS
+            it.local.plus_millis(millis(it.at.elapsed())).unix_millis().abs_diff(local.unix_millis())
+                > CLOCK_JUMP_THRESHOLD_MS
         });
-        if known.is_none() && local.unix_millis().abs_diff(self.ledger_time().unix_millis()) <= AGREEMENT_MS {
+        if known.is_none() && local.unix_millis().abs_diff(self.ledger_time().unix_millis()) <= CLOCK_TOLERANCE_MS {
             *known = Some(Calibration { at: Instant::now(), local, offset_ms: 0 });
         }
         known.map(|it| it.offset_ms)

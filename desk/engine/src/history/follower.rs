@@ -18,8 +18,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::error::DeskFault;
-use crate::base::keyed::{Keyed, KeyedRef};
-use crate::base::recent_activity::Pulse;
+use crate::base::keyed::{EntryHandle, RefCountedMap};
+use crate::base::recent_activity::RecentActivity;
 use crate::base::shared_read::SharedRead;
 use crate::history::assets::Assets;
 use crate::history::journal::{FollowedLedger, Journal};
@@ -36,7 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the follower reconnects.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// The maximum number of batches in one journal commit.
-const BATCHES_MAX: usize = 64;
+const COMMIT_BATCHES_MAX: usize = 64;
 /// The interval at which progress without events is saved. It can be long, because lost progress is simply reread.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a read waits for the journal to catch up with the ledger.
@@ -75,7 +75,7 @@ pub struct Follower {
     journal: Arc<Journal>,
     names: Arc<Names>,
     assets: Arc<Assets>,
-    pulse: Arc<Pulse>,
+    pulse: Arc<RecentActivity>,
     /// The last batch whose events the journal has.
     reached: watch::Sender<u64>,
     /// A shared query for the number of the ledger's latest batch.
@@ -91,7 +91,7 @@ pub struct Follower {
     /// When the follower last received a batch, or confirmed that there is no new batch.
     heard_at: Mutex<Option<Instant>>,
     /// Wakes the tasks that are waiting for particular terms to be proposed.
-    awaited: Keyed<Notify>,
+    awaited: RefCountedMap<Notify>,
     /// A random party that never has events. Its event stream reports only progress, even on a private ledger.
     nobody: Party,
 }
@@ -102,7 +102,7 @@ impl Follower {
         journal: &Arc<Journal>,
         names: &Arc<Names>,
         assets: &Arc<Assets>,
-        pulse: &Arc<Pulse>,
+        pulse: &Arc<RecentActivity>,
     ) -> Arc<Self> {
         let nobody = single_use_key(client);
         client.read_for(Arc::new(nobody.clone()));
@@ -120,7 +120,7 @@ impl Follower {
             recorded: watch::Sender::default(),
             outage: Mutex::default(),
             heard_at: Mutex::default(),
-            awaited: Keyed::default(),
+            awaited: RefCountedMap::default(),
         })
     }
 
@@ -170,11 +170,11 @@ impl Follower {
     ) -> Result<Option<bool>, Problem> {
         let end = JournalEnd { head: Some(head), last: None, is_same_life: Some(is_same_life) };
         Ok(match continuity::check(&self.client, &end, newest).await? {
-            LedgerContinuity::Head => Some(true),
+            LedgerContinuity::HasHead => Some(true),
             // the number of a pruned batch no longer matters
-            LedgerContinuity::Transactions => Some(head.batch < kept_beginning(&self.client).await?.batch),
-            LedgerContinuity::Events | LedgerContinuity::Unchecked => None,
-            LedgerContinuity::Other => Some(false),
+            LedgerContinuity::HasTransactions => Some(head.batch < kept_beginning(&self.client).await?.batch),
+            LedgerContinuity::HasLastEvent | LedgerContinuity::Unverifiable => None,
+            LedgerContinuity::Diverged => Some(false),
         })
     }
 
@@ -226,7 +226,7 @@ impl Follower {
     }
 
     /// Returns a handle that is notified when the journal receives a proposal of these terms.
-    pub(crate) fn watch_proposal(&self, terms: &TermsId) -> KeyedRef<'_, Notify> {
+    pub(crate) fn watch_proposal(&self, terms: &TermsId) -> EntryHandle<'_, Notify> {
         self.awaited.of(*terms.as_bytes())
     }
 
@@ -268,7 +268,7 @@ impl Follower {
         let mut parties = self.names.watch_followed();
         let wanted = parties.borrow_and_update().clone();
         let Resumption { events, next_batch, life } = Box::pin(self.resume(followed, wanted)).await?;
-        let mut events = events.ready_chunks(BATCHES_MAX);
+        let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);
         let endpoint = self.client.endpoint_in_use();
         followed.head.iter().for_each(|head| self.pulse.record_head(head));
         self.recorded.send_replace(followed.parties.clone());

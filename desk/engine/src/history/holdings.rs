@@ -12,7 +12,7 @@ use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Qu
 use proto::Problem;
 use tokio::time::Instant;
 
-use crate::base::recent_activity::Pulse;
+use crate::base::recent_activity::RecentActivity;
 
 /// The pause after a balance computation, as a multiple of its duration, so that an open web UI takes few resources
 /// from instructions.
@@ -89,7 +89,7 @@ impl HoldingTally {
 
 /// The balances that can be shown without waiting. They are never partial sums.
 #[derive(Debug)]
-pub enum KnownSums {
+pub enum CachedBalances {
     /// The balances are current, as far as the desk has followed the ledger.
     Current(Arc<HeldAssets>),
     /// The balances were computed at this time, and the ledger has advanced since.
@@ -99,14 +99,14 @@ pub enum KnownSums {
 }
 
 #[derive(Debug)]
-struct PartyCounts {
-    last: Option<HoldingCount>,
+struct BalanceCacheEntry {
+    last: Option<BalanceSnapshot>,
     /// When the next computation may start, or `None` while one is running.
     next_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
-struct HoldingCount {
+struct BalanceSnapshot {
     sums: Arc<HeldAssets>,
     /// The ledger's size when the computation started, at `time`.
     size: Sequence,
@@ -117,15 +117,15 @@ struct HoldingCount {
 #[derive(Debug)]
 pub struct Holdings {
     client: Client,
-    pulse: Arc<Pulse>,
+    pulse: Arc<RecentActivity>,
     /// The cached balances of parties that have too many outputs to read on every page load.
-    by_party: Mutex<BTreeMap<Party, PartyCounts>>,
+    by_party: Mutex<BTreeMap<Party, BalanceCacheEntry>>,
     /// Allows only one background computation at a time.
     counting: tokio::sync::Mutex<()>,
 }
 
 impl Holdings {
-    pub(crate) fn new(client: &Client, pulse: &Arc<Pulse>) -> Arc<Self> {
+    pub(crate) fn new(client: &Client, pulse: &Arc<RecentActivity>) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
             pulse: Arc::clone(pulse),
@@ -134,7 +134,7 @@ impl Holdings {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, PartyCounts>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Party, BalanceCacheEntry>> {
         self.by_party.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -151,19 +151,19 @@ impl Holdings {
 
     /// Returns the balances that are available immediately, and starts a background computation if one is needed and
     /// due.
-    pub async fn known_sums(self: &Arc<Self>, party: &Party) -> Result<KnownSums, Problem> {
+    pub async fn known_sums(self: &Arc<Self>, party: &Party) -> Result<CachedBalances, Problem> {
         let size = self.pulse.size();
         let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(size)).await?;
         let mut by_party = self.lock();
         if page.next.is_none() {
             by_party.remove(party);
-            return Ok(KnownSums::Current(Arc::new(HoldingTally::default().with(&page.outputs).into_sums())));
+            return Ok(CachedBalances::Current(Arc::new(HoldingTally::default().with(&page.outputs).into_sums())));
         }
-        let counts = by_party.entry(*party).or_insert(PartyCounts { last: None, next_at: Some(Instant::now()) });
+        let counts = by_party.entry(*party).or_insert(BalanceCacheEntry { last: None, next_at: Some(Instant::now()) });
         let known = match counts.last.clone() {
-            Some(last) if last.size >= size => return Ok(KnownSums::Current(last.sums)),
-            Some(last) => KnownSums::AsOf(last.sums, last.time),
-            None => KnownSums::Counting,
+            Some(last) if last.size >= size => return Ok(CachedBalances::Current(last.sums)),
+            Some(last) => CachedBalances::AsOf(last.sums, last.time),
+            None => CachedBalances::Counting,
         };
         if counts.next_at.take_if(|next_at| *next_at <= Instant::now()).is_some() {
             drop(seams::tasks::spawn(Arc::clone(self).recount(*party)));
@@ -179,7 +179,7 @@ impl Holdings {
             counts.next_at = Some(Instant::now());
             // The error is ignored, because the web UI itself reports that no node responds.
             if let Ok(sums) = sums {
-                counts.last = Some(HoldingCount { sums, size, time });
+                counts.last = Some(BalanceSnapshot { sums, size, time });
                 counts.next_at = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
             }
         }

@@ -31,10 +31,10 @@ use crate::base::sqlite::{Database, is_locked};
 use crate::model::record::SettlementRecord;
 
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
-pub(crate) use incarnation::ClusterLife;
+pub(crate) use incarnation::ClusterIncarnation;
 pub(crate) use previous_parties::former_parties;
-pub(crate) use proofs::{ArchivedProof, PendingProof, ProofPass, is_disputed};
-pub use search::{JournalPage, JournalSearch, ReferencePart, SettlementFilter, SoughtAmount};
+pub(crate) use proofs::{ArchivedProof, PendingProof, ProofStage, is_disputed};
+pub use search::{AmountFilter, JournalPage, JournalSearch, ReferencePart, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
 use tables::{JournalTables, ReferenceState};
 
@@ -129,8 +129,8 @@ impl Journal {
         let reference = reference.clone();
         match self.run(move |tables| tables.of_reference(&party, &reference)).await? {
             ReferenceState::Unused => Ok(None),
-            ReferenceState::Given(record) => Ok(Some(*record)),
-            ReferenceState::Forgotten(transaction) => Err(Problem::new(
+            ReferenceState::Used(record) => Ok(Some(*record)),
+            ReferenceState::OutcomePruned(transaction) => Err(Problem::new(
                 ProblemKind::OutcomeUnknown,
                 format!(
                     "this reference was sent in transaction {transaction}, and the ledger pruned the outcome while \

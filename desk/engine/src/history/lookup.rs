@@ -10,13 +10,13 @@ use proto::{Problem, ProblemKind};
 use crate::history::follower::Follower;
 use crate::history::journal::{Journal, SettlementFilter};
 use crate::history::names::Names;
-use crate::history::warnings::Warnings;
+use crate::history::warnings::PruningWarnings;
 use crate::model::record::{EventTime, SettlementRecord, SettlementStatus};
 use crate::model::reference_forms::forms;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 /// The maximum number of parties that are looked up on the ledger concurrently.
-const LOOKUPS_MAX: usize = 16;
+const CONCURRENT_LOOKUPS_MAX: usize = 16;
 
 /// The settlement of a reference.
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ pub struct Lookup {
     journal: Arc<Journal>,
     names: Arc<Names>,
     follower: Arc<Follower>,
-    warnings: Arc<Warnings>,
+    warnings: Arc<PruningWarnings>,
 }
 
 impl Lookup {
@@ -45,7 +45,7 @@ impl Lookup {
         journal: &Arc<Journal>,
         names: &Arc<Names>,
         follower: &Arc<Follower>,
-        warnings: &Arc<Warnings>,
+        warnings: &Arc<PruningWarnings>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
@@ -59,7 +59,7 @@ impl Lookup {
     /// Parses search parameters into a filter.
     pub fn filter(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         party: Option<String>,
         asset: Option<String>,
         reference: Option<String>,
@@ -82,7 +82,7 @@ impl Lookup {
     /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
     pub async fn by_reference(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         text: &str,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
@@ -100,7 +100,7 @@ impl Lookup {
     /// saves a round trip.
     pub async fn for_receipt(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         text: &str,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
@@ -120,7 +120,7 @@ impl Lookup {
 
     async fn by_form(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         reference: &SettlementReference,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
@@ -169,7 +169,7 @@ impl Lookup {
     /// `reference`.
     async fn given(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         reference: &SettlementReference,
         named: Option<Party>,
     ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
@@ -186,7 +186,7 @@ impl Lookup {
         Ok(found)
     }
 
-    fn parties_with_gaps(&self, sight: &Sight) -> Vec<Party> {
+    fn parties_with_gaps(&self, sight: &Visibility) -> Vec<Party> {
         let mut parties: Vec<Party> = self.names.followed_by_name().into_values().collect();
         parties.retain(|party| sight.includes(party) && self.has_gaps(party));
         parties
@@ -204,7 +204,7 @@ impl Lookup {
     ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
         let ask =
             |party| async move { self.on_ledger(party, reference).await.map(|found| found.map(|it| (party, it))) };
-        let found: Vec<_> = stream::iter(parties).map(ask).buffered(LOOKUPS_MAX).try_collect().await?;
+        let found: Vec<_> = stream::iter(parties).map(ask).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }
 

@@ -27,9 +27,9 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, EngineError, disk_failed};
 use crate::base::keys::KeyService;
 use crate::base::shared_read::SharedRead;
-use bindings::{NameMemory, RememberedName};
+use bindings::{NameBinding, NameBindings};
 use party_keys::PartyKeys;
-use review::{HOW_TO_CHANGE, NameReview, NameSources};
+use review::{NameReview, NameSources, REBINDING_ADVICE};
 pub use review::{NameWarning, WarningSubject};
 
 /// How often the address book's file is read again.
@@ -71,7 +71,7 @@ struct NameState {
     keys: BTreeMap<String, Party>,
     /// The externally signing parties that `followed.txt` lists.
     elsewhere: BTreeSet<Party>,
-    memory: NameMemory,
+    memory: NameBindings,
     is_memory_saved: bool,
     /// The latest rebinding of each name and symbol since startup.
     changes: Vec<NameWarning>,
@@ -284,14 +284,14 @@ impl Names {
         Ok(party)
     }
 
-    fn why_no_new_key(&self, memory: &NameMemory, name: &str) -> Option<String> {
-        let taken = |known: &RememberedName| {
+    fn why_no_new_key(&self, memory: &NameBindings, name: &str) -> Option<String> {
+        let taken = |known: &NameBinding| {
             let (name, address) = (quoted_text(&known.name), known.party.address());
             match self.book().entry(&known.name) {
                 Some(_) => {
                     format!("{name} already refers to {address}. If another desk created its key, restart this desk")
                 }
-                None => format!("{name} previously referred to {address}. {HOW_TO_CHANGE}"),
+                None => format!("{name} previously referred to {address}. {REBINDING_ADVICE}"),
             }
         };
         let lost = || {
@@ -352,10 +352,10 @@ fn read_party_files(keys: &dyn KeyService, own: &mut BTreeMap<String, Party>) ->
 
 /// Builds the initial bindings from the keys that the desk already had, and records the previous parties that it no
 /// longer has.
-fn first_memory(keys: &BTreeMap<String, Party>, present: &BTreeSet<Party>, former: &BTreeSet<Party>) -> NameMemory {
-    let mut memory = NameMemory::default();
+fn first_memory(keys: &BTreeMap<String, Party>, present: &BTreeSet<Party>, former: &BTreeSet<Party>) -> NameBindings {
+    let mut memory = NameBindings::default();
     for (name, party) in keys.iter().filter(|(_, party)| former.contains(party)) {
-        memory.remember(RememberedName { name: name.clone(), party: *party, is_own: true });
+        memory.remember(NameBinding { name: name.clone(), party: *party, is_own: true });
     }
     memory.lost = former - present;
     memory

@@ -17,21 +17,21 @@ use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::follower::{Follower, kept_beginning};
-use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofPass, is_disputed};
+use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, is_disputed};
 use crate::model::record::SettlementRecord;
 
 /// The maximum number of transactions in one round, which ends with one journal commit.
-const ROUND_MAX: usize = 128;
+const ROUND_TRANSACTIONS_MAX: usize = 128;
 /// The maximum number of proofs that are fetched concurrently.
-const FETCHES_MAX: usize = 8;
+const CONCURRENT_FETCHES_MAX: usize = 8;
 /// The pause after a round that has cleared the backlog. Far below the shortest retention period of 10 s.
-const PAUSE: Duration = Duration::from_millis(250);
+const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// How often to poll for attestations while the ledger is idle.
 const ATTESTATION_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between rounds during a backlog, as a multiple of the last round's duration, so that instructions are
 /// barely slowed.
-const REST_FACTOR: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(2);
+const THROTTLE_FACTOR: u32 = 4;
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The proofs of a settlement's transactions.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ pub struct SettlementProofs {
 
 /// Serves settlement proofs from the ledger, or from the journal once the ledger has pruned them.
 #[derive(Debug)]
-pub struct ProofKeeper {
+pub struct ProofArchiver {
     client: Client,
     journal: Arc<Journal>,
     follower: Arc<Follower>,
@@ -68,11 +68,11 @@ struct DisputedProof {
 enum Backlog {
     None,
     /// Some attestations do not exist yet.
-    Waiting,
+    AwaitingAttestations,
     More,
 }
 
-impl ProofKeeper {
+impl ProofArchiver {
     pub(crate) fn new(client: &Client, journal: &Arc<Journal>, follower: &Arc<Follower>) -> Self {
         Self {
             client: client.clone(),
@@ -192,17 +192,17 @@ impl ProofKeeper {
             let began = Instant::now();
             match self.round().await {
                 Ok(Backlog::More) => {
-                    let rest = (began.elapsed() * REST_FACTOR).min(REST_MAX);
+                    let rest = (began.elapsed() * THROTTLE_FACTOR).min(THROTTLE_PAUSE_MAX);
                     if !self.is_history_short().await {
                         sleep(rest).await;
                     }
                     continue;
                 }
                 Ok(Backlog::None) => drop(reached.changed().await),
-                Ok(Backlog::Waiting) => drop(timeout(ATTESTATION_INTERVAL, reached.changed()).await),
+                Ok(Backlog::AwaitingAttestations) => drop(timeout(ATTESTATION_INTERVAL, reached.changed()).await),
                 Err(problem) => tracing::debug!(%problem, "proofs cannot be fetched at the moment"),
             }
-            sleep(PAUSE).await;
+            sleep(IDLE_PAUSE).await;
         }
     }
 
@@ -214,14 +214,14 @@ impl ProofKeeper {
     }
 
     async fn round(&self) -> Result<Backlog, Problem> {
-        let pending = self.journal.pending_proofs(ProofPass::Receipts, None, ROUND_MAX).await?;
+        let pending = self.journal.pending_proofs(ProofStage::Receipts, None, ROUND_TRANSACTIONS_MAX).await?;
         let is_wanted = |next: &PendingProof| next.attestations.is_none() && next.batch > 0;
-        if let Some((proofs, next)) = self.fetch(ProofPass::Receipts, &pending, is_wanted).await? {
-            self.journal.keep_proofs(ProofPass::Receipts, proofs, next).await?;
+        if let Some((proofs, next)) = self.fetch(ProofStage::Receipts, &pending, is_wanted).await? {
+            self.journal.keep_proofs(ProofStage::Receipts, proofs, next).await?;
         }
-        let receipts = if pending.len() == ROUND_MAX { Backlog::More } else { Backlog::None };
+        let receipts = if pending.len() == ROUND_TRANSACTIONS_MAX { Backlog::More } else { Backlog::None };
         let attestations = self.round_of_attestations().await?;
-        let disputes = if self.dispute().is_some() { Backlog::Waiting } else { Backlog::None };
+        let disputes = if self.dispute().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
         Ok(receipts.max(attestations).max(disputes))
     }
 
@@ -247,7 +247,8 @@ impl ProofKeeper {
     async fn round_of_attestations(&self) -> Result<Backlog, Problem> {
         let dispute = self.open_dispute().await?;
         let skip_to = dispute.map(|dispute| dispute.next);
-        let mut pending = self.journal.pending_proofs(ProofPass::Attestations, skip_to, ROUND_MAX).await?;
+        let mut pending =
+            self.journal.pending_proofs(ProofStage::Attestations, skip_to, ROUND_TRANSACTIONS_MAX).await?;
         if pending.is_empty() {
             return Ok(Backlog::None);
         }
@@ -259,17 +260,17 @@ impl ProofKeeper {
         let found = pending.len();
         pending.retain(|next| next.batch <= attested_batch);
         let is_wanted = |next: &PendingProof| next.attestations.is_some_and(|kept| kept < required);
-        if let Some((proofs, next)) = self.fetch(ProofPass::Attestations, &pending, is_wanted).await? {
+        if let Some((proofs, next)) = self.fetch(ProofStage::Attestations, &pending, is_wanted).await? {
             let dispute = dispute.map(|earlier| DisputedProof { next, ..earlier }).or_else(|| {
                 let record = &proofs.iter().find(|proof| is_disputed(proof))?.proof.receipt.record;
                 Some(DisputedProof { transaction: record.transaction, sequence: record.sequence, next })
             });
-            self.journal.keep_proofs(ProofPass::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
+            self.journal.keep_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
             *self.dispute() = dispute;
         }
         Ok(match pending.len() {
-            ROUND_MAX => Backlog::More,
-            done if done < found => Backlog::Waiting,
+            ROUND_TRANSACTIONS_MAX => Backlog::More,
+            done if done < found => Backlog::AwaitingAttestations,
             _ => Backlog::None,
         })
     }
@@ -278,14 +279,14 @@ impl ProofKeeper {
     /// continues. Returns `None` if nothing is pending.
     async fn fetch(
         &self,
-        pass: ProofPass,
+        pass: ProofStage,
         pending: &[PendingProof],
         is_wanted: impl Fn(&PendingProof) -> bool,
     ) -> Result<Option<(Vec<ArchivedProof>, Sequence)>, Problem> {
         let Some(last) = pending.last() else { return Ok(None) };
         let wanted: Vec<PendingProof> = pending.iter().copied().filter(is_wanted).collect();
         let fetches = stream::iter(wanted).map(|next| async move { self.retained_proof(&next.transaction).await });
-        let found: Vec<Option<ArchivedProof>> = fetches.buffered(FETCHES_MAX).try_collect().await?;
+        let found: Vec<Option<ArchivedProof>> = fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect().await?;
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {
             let kept = kept_beginning(&self.client).await?;

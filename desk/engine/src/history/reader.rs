@@ -16,16 +16,16 @@ use utoipa::ToSchema;
 
 use crate::history::assets::Assets;
 use crate::history::follower::Follower;
-use crate::history::journal::{GapCause, Journal, JournalGap, JournalSearch, SettlementFilter, SoughtAmount};
+use crate::history::journal::{AmountFilter, GapCause, Journal, JournalGap, JournalSearch, SettlementFilter};
 use crate::history::names::Names;
 use crate::model::position::{ReaderPosition, event_tag};
 use crate::model::record::{SettlementRecord, SettlementStatus, time_text};
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 /// The number of events per read from the journal.
 const EVENTS_PER_READ: usize = 256;
 /// The resource kind in [`Problem::resource`] for a refused cursor. The resource name gives the reason.
-const RESOURCE: &str = "position";
+const CURSOR_RESOURCE_KIND: &str = "position";
 
 /// Which events or settlements to read.
 #[derive(Debug, Clone, Default)]
@@ -183,7 +183,7 @@ impl Reader {
     async fn with_amount(
         &self,
         mut found: Vec<SettlementRecord>,
-        amount: &SoughtAmount,
+        amount: &AmountFilter,
     ) -> Result<Vec<SettlementRecord>, Problem> {
         let legs = found.iter().flat_map(|record| &record.legs);
         let assets = legs.filter(|leg| amount.may_be(leg)).map(|leg| leg.asset).collect();
@@ -198,15 +198,20 @@ impl Reader {
     ///
     /// # Errors
     /// If the journal has no such event, or cannot be read.
-    pub async fn life_of(&self, sight: &Sight, position: ReaderPosition) -> Result<Vec<SettlementRecord>, Problem> {
+    pub async fn life_of(
+        &self,
+        sight: &Visibility,
+        position: ReaderPosition,
+    ) -> Result<Vec<SettlementRecord>, Problem> {
         let events = match position {
-            ReaderPosition::Plain(place) => self.journal.history_of(place).await?,
+            ReaderPosition::Untagged(place) => self.journal.history_of(place).await?,
             ReaderPosition::Event(place, _) if self.is_known(position, place).await? => {
                 self.journal.history_of(place).await?
             }
-            ReaderPosition::Start | ReaderPosition::Event(..) | ReaderPosition::Page(..) | ReaderPosition::Mark(..) => {
-                Vec::new()
-            }
+            ReaderPosition::Start
+            | ReaderPosition::Event(..)
+            | ReaderPosition::Page(..)
+            | ReaderPosition::BetweenEvents(..) => Vec::new(),
         };
         let absent = || Problem::not_found("settlement at the position", position.to_string());
         Some(events).filter(|events| events.iter().any(|event| sight.shows(event))).ok_or_else(absent)
@@ -214,7 +219,7 @@ impl Reader {
 
     /// Returns the gaps that affect the caller's parties. Another party's gap hides nothing, because the journal still
     /// has the events that involve the caller.
-    fn gaps_of(&self, sight: &Sight) -> Vec<JournalGap> {
+    fn gaps_of(&self, sight: &Visibility) -> Vec<JournalGap> {
         let concerns = |gap: &&JournalGap| !sight.is_confined() || gap.parties.iter().any(|it| sight.includes(it));
         self.journal.gaps().iter().filter(concerns).cloned().collect()
     }
@@ -231,12 +236,12 @@ impl Reader {
     }
 
     /// Refuses a cursor that is not known to belong to the journal's history.
-    async fn check(&self, sight: &Sight, position: ReaderPosition) -> Result<(), Problem> {
+    async fn check(&self, sight: &Visibility, position: ReaderPosition) -> Result<(), Problem> {
         if !*self.started.borrow() {
             return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
         }
         // 0 has always stood for the beginning
-        let Some(place) = position.place().filter(|_| position != ReaderPosition::Plain(0)) else { return Ok(()) };
+        let Some(place) = position.place().filter(|_| position != ReaderPosition::Untagged(0)) else { return Ok(()) };
         if self.is_known(position, place).await? {
             return Ok(());
         }
@@ -263,7 +268,7 @@ impl Reader {
             .journal
             .at(place)
             .await?
-            .filter(|event| matches!(position, ReaderPosition::Plain(_)) && sight.shows(event))
+            .filter(|event| matches!(position, ReaderPosition::Untagged(_)) && sight.shows(event))
         else {
             let why = "this desk does not recognise the cursor. Either the ledger has been restored from a backup or \
                 recreated, or the cursor is from a desk with different keys. The last events that you read may \
@@ -289,10 +294,10 @@ impl Reader {
             ReaderPosition::Event(_, tag) | ReaderPosition::Page(_, tag) => {
                 self.journal.at(place).await?.is_some_and(|event| event_tag(&event) == tag)
             }
-            ReaderPosition::Mark(_, tag) => {
+            ReaderPosition::BetweenEvents(_, tag) => {
                 place < self.follower.reached_position() && self.journal.shares_history(tag, place).await?
             }
-            ReaderPosition::Plain(_) => {
+            ReaderPosition::Untagged(_) => {
                 self.journal.plain_positions_until().await?.is_some_and(|until| place < until)
                     && self.journal.at(place).await?.is_some()
             }
@@ -300,7 +305,7 @@ impl Reader {
     }
 
     /// Returns a warning if settlements may be missing because the desk has no read credential for some parties.
-    pub fn lacking_passes(&self, sight: &Sight) -> Option<String> {
+    pub fn lacking_passes(&self, sight: &Visibility) -> Option<String> {
         let (book, unreadable) = (self.names.book(), self.names.unreadable());
         let names: Vec<String> =
             unreadable.iter().filter(|it| sight.includes(it)).map(|it| book.party_text(it)).collect();
@@ -317,10 +322,13 @@ impl Reader {
     }
 
     async fn mark(&self, place: u64) -> Result<ReaderPosition, Problem> {
-        Ok(ReaderPosition::Mark(place, self.journal.life().await?.map(|life| life.tag()).unwrap_or_default()))
+        Ok(ReaderPosition::BetweenEvents(
+            place,
+            self.journal.life().await?.map(|life| life.tag()).unwrap_or_default(),
+        ))
     }
 
-    async fn view(&self, sight: &Sight, gap: &JournalGap) -> Result<GapView, Problem> {
+    async fn view(&self, sight: &Visibility, gap: &JournalGap) -> Result<GapView, Problem> {
         let (end, book) = (self.end_of(gap).await?, self.names.book());
         Ok(GapView {
             cause: gap.cause,
@@ -339,7 +347,7 @@ impl Reader {
     }
 
     async fn refusal(&self, gap: &JournalGap) -> Result<Problem, Problem> {
-        let GapView { from_batch, until_batch, until, end, .. } = self.view(&Sight::ALL, gap).await?;
+        let GapView { from_batch, until_batch, until, end, .. } = self.view(&Visibility::ALL, gap).await?;
         let why = format!(
             "this desk may be missing events from batch {from_batch} until batch {until_batch} ({until}): {}. Query \
              a desk that has them. Alternatively, reconcile that period and resume after {end}, or with \
@@ -406,8 +414,10 @@ const fn is_loss(gap: &JournalGap) -> bool {
 /// Whether the reader misses nothing in `gap`, because its events were backfilled and the reader started at the
 /// beginning.
 fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
-    let from_first =
-        matches!(position, None | Some(ReaderPosition::Start | ReaderPosition::Plain(0) | ReaderPosition::Page(..)));
+    let from_first = matches!(
+        position,
+        None | Some(ReaderPosition::Start | ReaderPosition::Untagged(0) | ReaderPosition::Page(..))
+    );
     gap.cause == GapCause::AddedPast && from_first
 }
 
@@ -421,6 +431,6 @@ fn may_hide(gap: &JournalGap, filter: &SettlementFilter) -> bool {
 }
 
 fn unavailable(reason: &str, why: String) -> Problem {
-    let resource = Some((RESOURCE.to_owned(), reason.to_owned()));
+    let resource = Some((CURSOR_RESOURCE_KIND.to_owned(), reason.to_owned()));
     Problem { resource, ..Problem::new(ProblemKind::PositionUnavailable, why) }
 }

@@ -12,12 +12,12 @@ use crate::history::lookup::Lookup;
 
 /// Chooses among the spellings of a reference. An ordinary reference has only one, and needs no lookup.
 #[derive(Debug, Clone)]
-pub(crate) struct References {
+pub(crate) struct ReferenceResolver {
     journal: Arc<Journal>,
     lookup: Arc<Lookup>,
 }
 
-impl References {
+impl ReferenceResolver {
     pub(crate) fn new(journal: &Arc<Journal>, lookup: &Arc<Lookup>) -> Self {
         Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) }
     }

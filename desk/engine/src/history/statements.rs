@@ -34,14 +34,14 @@ use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
 use crate::history::names::Names;
 use crate::model::record::time_text;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 pub use ledger::books::{AssetBalance, AssetBalances, MinorUnits};
 pub use movement::{Movement, MovementKind, Posting};
 use recorder::{Recorder, RecordingStart};
 pub use store::MovementGap;
 pub(crate) use store::MovementStore;
-use store::{Cut, MovementTables};
+use store::{HistoryCut, MovementTables};
 
 /// The maximum number of movements in one statement, which is built in memory. Movements in the same millisecond may
 /// exceed it.
@@ -125,8 +125,8 @@ impl Statement {
     }
 
     /// Converts a time to a point in the history, capped at the statement's head.
-    fn cut(&self, moment: LogTime) -> Cut {
-        Cut::at(moment).min(Cut(self.head.head.log_time, self.head.head.size))
+    fn cut(&self, moment: LogTime) -> HistoryCut {
+        HistoryCut::at(moment).min(HistoryCut(self.head.head.log_time, self.head.head.size))
     }
 
     /// Shortens the period so that neither end is inside a gap. Without `skip_gaps`, refuses such a period instead.
@@ -176,7 +176,8 @@ impl Statement {
         (self.to, self.has_more) = (end.unwrap_or(self.to), end.is_some());
         self.gaps.retain(|gap| end.is_none_or(|end| gap.from.time < end));
         let (from, to) = (self.cut(self.from), self.cut(self.to));
-        for gap in self.gaps.iter().filter(|gap| from < Cut::of(&gap.until) && Cut::of(&gap.until) <= to) {
+        for gap in self.gaps.iter().filter(|gap| from < HistoryCut::of(&gap.until) && HistoryCut::of(&gap.until) <= to)
+        {
             let sums = gap.change.iter().flatten();
             let movements: Vec<Movement> =
                 sums.map(|(asset, change)| Movement::without_event(MovementKind::Gap, *asset, *change)).collect();
@@ -228,7 +229,7 @@ impl Statements {
     /// # Errors
     /// Fails if the caller may not see the party, the desk does not follow the party, the period is too long, no node
     /// responds, or the desk is behind the ledger. Fails with error 308 if the period starts or ends in a gap.
-    pub async fn statement(&self, sight: &Sight, request: StatementRequest) -> Result<Statement, Problem> {
+    pub async fn statement(&self, sight: &Visibility, request: StatementRequest) -> Result<Statement, Problem> {
         let StatementRequest { party, from, to, limit, skip_gaps } = request;
         self.expect_followed(sight, &party)?;
         if from.zip(to).is_some_and(|(from, to)| to < from) {
@@ -298,7 +299,7 @@ impl Statements {
         self.recorder.record_for_ever(start).await
     }
 
-    fn expect_followed(&self, sight: &Sight, party: &Party) -> Result<(), Problem> {
+    fn expect_followed(&self, sight: &Visibility, party: &Party) -> Result<(), Problem> {
         if !sight.includes(party) {
             return Err(Problem::new(ProblemKind::Forbidden, "the caller sees only its own parties"));
         }

@@ -13,7 +13,7 @@ use crate::base::error::EngineError;
 use crate::history::assets::{AssetDecimals, Assets};
 use crate::history::lookup::FoundSettlement;
 use crate::history::names::Names;
-use crate::history::warnings::Warnings;
+use crate::history::warnings::PruningWarnings;
 use crate::model::position::ReaderPosition;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus, time_text};
 
@@ -99,7 +99,7 @@ pub struct Presenter {
     client: Client,
     names: Arc<Names>,
     assets: Arc<Assets>,
-    warnings: Arc<Warnings>,
+    warnings: Arc<PruningWarnings>,
 }
 
 impl Presenter {
@@ -107,14 +107,14 @@ impl Presenter {
         client: &Client,
         names: &Arc<Names>,
         assets: &Arc<Assets>,
-        warnings: &Arc<Warnings>,
+        warnings: &Arc<PruningWarnings>,
     ) -> Arc<Self> {
         let (names, assets, warnings) = (Arc::clone(names), Arc::clone(assets), Arc::clone(warnings));
         Arc::new(Self { client: client.clone(), names, assets, warnings })
     }
 
     /// Returns the source of warnings about pruned references.
-    pub fn warnings(&self) -> &Warnings {
+    pub fn warnings(&self) -> &PruningWarnings {
         &self.warnings
     }
 

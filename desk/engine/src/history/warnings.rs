@@ -16,27 +16,27 @@ use crate::history::names::Names;
 use crate::model::record::{SettlementRecord, time_text};
 
 /// How long to wait for the ledger's response, and how long to back off after a failure.
-const PATIENCE: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Produces warnings for responses that may be affected by pruned references.
 #[derive(Debug)]
-pub struct Warnings {
+pub struct PruningWarnings {
     client: Client,
     names: Arc<Names>,
     follower: Arc<Follower>,
     /// Locked while the ledger is queried, so that all waiting callers share one response.
-    known: Mutex<LedgerMemory>,
+    known: Mutex<ReferenceRetention>,
 }
 
 #[derive(Debug, Default)]
-struct LedgerMemory {
+struct ReferenceRetention {
     /// The batch as of which the ledger last responded.
     batch: Option<u64>,
     forgotten: Option<ForgottenReferences>,
     silent_until: Option<Instant>,
 }
 
-impl Warnings {
+impl PruningWarnings {
     pub(crate) fn new(client: &Client, names: &Arc<Names>, follower: &Arc<Follower>) -> Arc<Self> {
         let (names, follower) = (Arc::clone(names), Arc::clone(follower));
         Arc::new(Self { client: client.clone(), names, follower, known: Mutex::default() })
@@ -88,13 +88,17 @@ impl Warnings {
             return Some(known.forgotten);
         }
         if known.silent_until.is_none_or(|until| until <= Instant::now()) {
-            if let Ok(Ok(status)) = timeout(PATIENCE, self.client.forgotten_references(Consistency::Linearizable)).await
+            if let Ok(Ok(status)) =
+                timeout(QUERY_TIMEOUT, self.client.forgotten_references(Consistency::Linearizable)).await
             {
-                *known =
-                    LedgerMemory { batch: Some(status.head.batch), forgotten: status.forgotten, silent_until: None };
+                *known = ReferenceRetention {
+                    batch: Some(status.head.batch),
+                    forgotten: status.forgotten,
+                    silent_until: None,
+                };
                 return Some(status.forgotten);
             }
-            known.silent_until = Some(Instant::now() + PATIENCE);
+            known.silent_until = Some(Instant::now() + QUERY_TIMEOUT);
         }
         None
     }

@@ -21,7 +21,7 @@ use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::model::record::{OfferReference, SettlementRecord};
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 use crate::settle::control_log::ControlLog;
 use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, ProposalName};
@@ -163,7 +163,7 @@ impl Executor {
             AttemptWork::Offer(entry) => self.offer(entry).await.map(Some),
             AttemptWork::Retract((party, terms)) => {
                 let (signer, name) = (self.names.signer(party)?, ProposalName::Terms(*terms));
-                self.proposals.cancel(&Sight::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
+                self.proposals.cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
             }
         }
     }

@@ -15,17 +15,17 @@ use flaws::{Flaw, is_planted};
 use ledger::{Leg, LogTime, NoteId, Party, SettlementReference, TermsId};
 use tokio::sync::oneshot;
 
-use super::entry::{DESK, InstructionEnd, KeptState, QueuedInstruction};
-use super::funds::Need;
+use super::entry::{DESK_ACTOR, InstructionEnd, QueuedInstruction, QueuedState};
+use super::funds::FundingNeed;
 use super::hold::HoldReason;
 use super::matching::{SideId, UnmatchedSides};
 use super::offer::Offer;
 use super::queues::{Queues, Rank};
 use super::steps::HistoryEvent;
-use super::sums::{Summand, Sums};
+use super::sums::{InstructionTotals, TotalsContribution};
 use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
-use crate::model::control::{Approval, Stop};
+use crate::model::control::{Approval, StopReason};
 use crate::settle::gate::{Cancellation, SettlementGate};
 
 pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
@@ -35,7 +35,7 @@ pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
 pub(super) struct OpenEntry {
     pub(super) entry: QueuedInstruction,
     /// The instruction's contribution to the totals, including its current state.
-    pub(super) counted: Summand,
+    pub(super) counted: TotalsContribution,
     /// The instruction's position in the queues, shared with its matched partner if that is queued at this desk.
     pub(super) rank: Option<Rank>,
     pub(super) attempt: Option<AttemptKind>,
@@ -82,7 +82,7 @@ pub(super) struct Book {
     pub(super) is_started: bool,
     pub(super) entries: BTreeMap<u64, OpenEntry>,
     pub(super) by_note: BTreeMap<NoteId, u64>,
-    pub(super) by_state: BTreeSet<(KeptState, u64)>,
+    pub(super) by_state: BTreeSet<(QueuedState, u64)>,
     by_date: BTreeSet<(SettlementDate, u64)>,
     pub(super) unmatched: UnmatchedSides,
     /// The open offers to the desk's parties by their positions, each with the instruction that it has matched.
@@ -96,7 +96,7 @@ pub(super) struct Book {
     /// Set when there is new work for the publisher.
     pub(super) wakes_publisher: bool,
     pub(super) attempts: usize,
-    pub(super) sums: Sums,
+    pub(super) sums: InstructionTotals,
     /// The highest position among the applied events.
     newest_position: u64,
     stale: BTreeSet<u64>,
@@ -127,7 +127,7 @@ impl Book {
             wakes_publisher: false,
             attempts: 0,
             newest_position: 0,
-            sums: Sums::default(),
+            sums: InstructionTotals::default(),
             stale: BTreeSet::new(),
             changed: BTreeSet::new(),
             ended: Vec::new(),
@@ -158,7 +158,8 @@ impl Book {
 
     /// Adds an entry that is already stored, or that will be stored by a call to [`Self::edit`].
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
-        let (number, counted, wake_on) = (entry.number, Summand::of(&entry, entry.state), SettlementDate::default());
+        let (number, counted, wake_on) =
+            (entry.number, TotalsContribution::of(&entry, entry.state), SettlementDate::default());
         self.gate.references().queued.extend(entry.notes());
         assert!(
             entry.end.is_none() && !self.entries.contains_key(&number),
@@ -217,7 +218,7 @@ impl Book {
     /// Places a hold on the desk's own behalf, unless the instruction already has a hold.
     pub(super) fn place_desk_hold(&mut self, number: u64, why: HoldReason) {
         if self.entries.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
-            self.edit(number, DESK, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
+            self.edit(number, DESK_ACTOR, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
         }
     }
 
@@ -233,12 +234,12 @@ impl Book {
         );
         let what;
         (entry.state, what) = match &end {
-            InstructionEnd::Settled { is_netted: false, .. } => (KeptState::Settled, "settled it"),
-            InstructionEnd::Settled { is_netted: true, .. } => (KeptState::Settled, "settled it by netting"),
-            InstructionEnd::Cancelled(_) => (KeptState::Cancelled, "cancelled it"),
-            InstructionEnd::Expired(_) => (KeptState::Expired, "let it expire"),
+            InstructionEnd::Settled { is_netted: false, .. } => (QueuedState::Settled, "settled it"),
+            InstructionEnd::Settled { is_netted: true, .. } => (QueuedState::Settled, "settled it by netting"),
+            InstructionEnd::Cancelled(_) => (QueuedState::Cancelled, "cancelled it"),
+            InstructionEnd::Expired(_) => (QueuedState::Expired, "let it expire"),
         };
-        if entry.state == KeptState::Cancelled {
+        if entry.state == QueuedState::Cancelled {
             // Record the cancellation before the references leave the queued set, so that the gate never lets them
             // settle.
             for (party, reference) in entry.references() {
@@ -265,11 +266,11 @@ impl Book {
     /// its next refresh.
     pub(super) fn unmatch(&mut self, number: u64) {
         self.dequeue(number);
-        self.unmatched.remove(SideId::Kept(number));
+        self.unmatched.remove(SideId::Queued(number));
         let Some(open) = self.touch(number) else { return };
         open.is_pooled = false;
         match open.entry.partner.take() {
-            Some((SideId::Kept(partner), _)) => _ = self.stale.insert(partner),
+            Some((SideId::Queued(partner), _)) => _ = self.stale.insert(partner),
             Some((SideId::Offer(position), _)) if self.is_match(number, SideId::Offer(position)) => {
                 self.pool_offer(position);
             }
@@ -304,7 +305,7 @@ impl Book {
     /// Returns `number`, followed by the matched open entry that settles together with it, if any.
     pub(super) fn members(&self, number: u64) -> Vec<u64> {
         match self.entries.get(&number).map(|open| &open.entry.partner) {
-            Some(Some((id @ SideId::Kept(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
+            Some(Some((id @ SideId::Queued(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
             Some(_) => vec![number],
             None => Vec::new(),
         }
@@ -312,13 +313,16 @@ impl Book {
 
     /// Returns the state that blocks the instruction regardless of matching and funds: awaiting approval, on hold or
     /// not due.
-    pub(super) fn obstacle(&self, entry: &QueuedInstruction) -> Option<KeptState> {
+    pub(super) fn obstacle(&self, entry: &QueuedInstruction) -> Option<QueuedState> {
         let is_early = entry.details.date > Some(self.today) && !is_planted(Flaw::SettledBeforeDate);
         let stop = entry.stop();
         let obstacles = [
-            (entry.approval == Approval::Awaited && stop != Some(Stop::OtherTerms), KeptState::AwaitingApproval),
-            (entry.hold.is_some() || stop.is_some(), KeptState::OnHold),
-            (is_early || self.is_closed(), KeptState::NotDue),
+            (
+                entry.approval == Approval::Awaited && stop != Some(StopReason::OtherTerms),
+                QueuedState::AwaitingApproval,
+            ),
+            (entry.hold.is_some() || stop.is_some(), QueuedState::OnHold),
+            (is_early || self.is_closed(), QueuedState::NotDue),
         ];
         obstacles.into_iter().find_map(|(holds, state)| holds.then_some(state))
     }
@@ -326,7 +330,7 @@ impl Book {
     /// The counterparty's own reference for a side.
     pub(super) fn reference_of(&self, id: SideId) -> Option<SettlementReference> {
         match id {
-            SideId::Kept(number) => self.entries.get(&number).map(|open| open.entry.reference.clone()),
+            SideId::Queued(number) => self.entries.get(&number).map(|open| open.entry.reference.clone()),
             SideId::Offer(position) => self.offers.get(&position).map(|(offer, _)| offer.reference.clone()),
         }
     }
@@ -363,7 +367,7 @@ impl Book {
     fn end_if_over(&mut self, number: u64) {
         let unoffered = self.entries.get_mut(&number).filter(|open| !open.entry.is_offered);
         if let Some(settled) = unoffered.and_then(|open| open.settled.take()) {
-            return self.end(number, DESK, settled);
+            return self.end(number, DESK_ACTOR, settled);
         }
         let idle = self.entries.get(&number).filter(|open| !open.may_settle());
         if let Some(by) = idle.and_then(|open| open.entry.control().cancelled_by) {
@@ -371,16 +375,16 @@ impl Book {
         }
         let is_late = |open: &&OpenEntry| open.entry.last_day < self.today && !open.may_settle();
         if let Some(state) = self.entries.get(&number).filter(is_late).map(|open| open.entry.state) {
-            self.end(number, DESK, InstructionEnd::Expired(state));
+            self.end(number, DESK_ACTOR, InstructionEnd::Expired(state));
         }
     }
 
     /// Whether the other side has this entry as its match.
     fn is_match(&self, number: u64, other: SideId) -> bool {
         match other {
-            SideId::Kept(other) => {
+            SideId::Queued(other) => {
                 let partner = self.entries.get(&other).and_then(|open| open.entry.partner.as_ref());
-                partner.is_some_and(|(id, _)| *id == SideId::Kept(number))
+                partner.is_some_and(|(id, _)| *id == SideId::Queued(number))
             }
             SideId::Offer(position) => self.offers.get(&position).is_some_and(|(_, by)| *by == Some(number)),
         }
@@ -391,7 +395,7 @@ impl Book {
         if let Some((_, reference)) = partner.filter(|(other, _)| !self.is_match(number, *other)) {
             self.dequeue(number);
             let what = format!("ended its match with {:?}, which has changed or ended", reference.as_str());
-            self.edit(number, DESK, what, |entry| entry.partner = None);
+            self.edit(number, DESK_ACTOR, what, |entry| entry.partner = None);
         }
         let Some(open) = self.entries.get_mut(&number) else { return };
         let entry = &open.entry;
@@ -399,7 +403,7 @@ impl Book {
             return;
         }
         let Some(side) = entry.side() else { return };
-        match self.unmatched.match_or_insert(SideId::Kept(number), side) {
+        match self.unmatched.match_or_insert(SideId::Queued(number), side) {
             Some(other) => self.pair(number, other),
             None => open.is_pooled = true,
         }
@@ -408,7 +412,7 @@ impl Book {
     fn pair(&mut self, number: u64, other: SideId) {
         self.set_partner(number, other);
         match other {
-            SideId::Kept(other) => self.set_partner(other, SideId::Kept(number)),
+            SideId::Queued(other) => self.set_partner(other, SideId::Queued(number)),
             SideId::Offer(position) => _ = self.offers.entry(position).and_modify(|(_, by)| *by = Some(number)),
         }
     }
@@ -417,13 +421,13 @@ impl Book {
         let Some(reference) = self.reference_of(other) else { return };
         self.entries.entry(number).and_modify(|open| open.is_pooled = false);
         let what = format!("matched it with {:?}", reference.as_str());
-        self.edit(number, DESK, what, |entry| entry.partner = Some((other, reference)));
+        self.edit(number, DESK_ACTOR, what, |entry| entry.partner = Some((other, reference)));
     }
 
     fn pool_offer(&mut self, position: u64) {
         let Some((offer, by)) = self.offers.get_mut(&position) else { return };
         *by = None;
-        if let Some(SideId::Kept(number)) = self.unmatched.match_or_insert(SideId::Offer(position), offer.side) {
+        if let Some(SideId::Queued(number)) = self.unmatched.match_or_insert(SideId::Offer(position), offer.side) {
             self.pair(number, SideId::Offer(position));
         }
     }
@@ -436,7 +440,7 @@ impl Book {
         let priority = open.iter().map(|open| open.entry.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
         let wanted = rank.and_then(|rank| Some((rank, self.paid_legs(number)?)));
-        let need = |leg: &Leg| Need { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
+        let need = |leg: &Leg| FundingNeed { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
         let wanted = wanted.map(|(rank, legs)| (rank, legs.iter().map(need).collect::<Vec<_>>()));
         if let Some((rank, needs)) = &wanted
             && self.queues.needs(*rank) == Some(needs)
@@ -458,19 +462,19 @@ impl Book {
         }
     }
 
-    fn state_of(&self, open: &OpenEntry) -> KeptState {
+    fn state_of(&self, open: &OpenEntry) -> QueuedState {
         let entry = &open.entry;
         let members = self.members(entry.number);
         let obstacle = members.iter().find_map(|member| self.obstacle(&self.entries.get(member)?.entry));
         match (obstacle, open.rank) {
-            _ if open.attempt.is_some() => KeptState::Settling,
-            _ if entry.is_offered && self.may_stay_offered(open) => KeptState::Unmatched,
-            _ if entry.is_offered => KeptState::Settling,
+            _ if open.attempt.is_some() => QueuedState::Settling,
+            _ if entry.is_offered && self.may_stay_offered(open) => QueuedState::Unmatched,
+            _ if entry.is_offered => QueuedState::Settling,
             (Some(obstacle), _) => obstacle,
-            (None, _) if self.blocked_signer(&members).is_some() => KeptState::OnHold,
-            (None, _) if open.is_pooled && !entry.makes_offers() => KeptState::Unmatched,
-            (None, Some(rank)) if self.queues.is_lacking(rank) => KeptState::LackingFunds,
-            (None, _) => KeptState::Settling,
+            (None, _) if self.blocked_signer(&members).is_some() => QueuedState::OnHold,
+            (None, _) if open.is_pooled && !entry.makes_offers() => QueuedState::Unmatched,
+            (None, Some(rank)) if self.queues.is_lacking(rank) => QueuedState::LackingFunds,
+            (None, _) => QueuedState::Settling,
         }
     }
 
@@ -481,14 +485,14 @@ impl Book {
             return;
         };
         let Some(open) = self.entries.get_mut(&number) else { return };
-        if state != KeptState::Settling && state != open.entry.state {
+        if state != QueuedState::Settling && state != open.entry.state {
             open.entry.state = state;
-            if !matches!(state, KeptState::AwaitingApproval | KeptState::OnHold) {
-                open.entry.note(self.now, DESK, format!("found it {}", state.words()));
+            if !matches!(state, QueuedState::AwaitingApproval | QueuedState::OnHold) {
+                open.entry.note(self.now, DESK_ACTOR, format!("found it {}", state.words()));
             }
             self.changed.insert(number);
         }
-        let before = std::mem::replace(&mut open.counted, Summand::of(&open.entry, state));
+        let before = std::mem::replace(&mut open.counted, TotalsContribution::of(&open.entry, state));
         self.sums.add(&before, -1);
         self.sums.add(&open.counted, 1);
         self.by_state.remove(&(before.state, number));

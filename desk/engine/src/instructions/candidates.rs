@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use client::NettedTrade;
 use ledger::{Leg, LogTime};
 
-use super::funds::{Account, Need};
+use super::funds::{Account, FundingNeed};
 use super::queues::Rank;
 
 /// An instruction, or a matched pair, that waits only for funds.
@@ -39,11 +39,15 @@ pub(super) struct NettingWindow {
 }
 
 /// Returns the net debit of each account that pays more than it receives in these settlements.
-pub(super) fn net_debits<'a>(set: impl Iterator<Item = &'a NettingCandidate>) -> Vec<Need> {
+pub(super) fn net_debits<'a>(set: impl Iterator<Item = &'a NettingCandidate>) -> Vec<FundingNeed> {
     let mut debits = BTreeMap::<Account, i128>::new();
     for leg in set.flat_map(|candidate| &candidate.legs) {
         *debits.entry((leg.payer, leg.asset)).or_default() += leg.quantity.minor_units();
         *debits.entry((leg.receiver, leg.asset)).or_default() -= leg.quantity.minor_units();
     }
-    debits.into_iter().filter(|(_, debit)| *debit > 0).map(|(account, quantity)| Need { account, quantity }).collect()
+    debits
+        .into_iter()
+        .filter(|(_, debit)| *debit > 0)
+        .map(|(account, quantity)| FundingNeed { account, quantity })
+        .collect()
 }

@@ -12,29 +12,29 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::book::Book;
-use super::entry::{InstructionDetails, InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionDetails, InstructionEnd, QueuedInstruction, QueuedState};
 use super::hold::HoldReason;
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::search::Queries;
 use super::state::BookStore;
-use super::view::{KeptPreview, KeptView, OTHER_TERMS, Renderer};
-use crate::base::keyed::Keyed;
+use super::view::{OTHER_TERMS_MESSAGE, QueuedPreview, QueuedView, Renderer};
+use crate::base::keyed::RefCountedMap;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
 use crate::instructions::entry::Actor;
-use crate::model::control::{Approval, HoldLevel, HoldSource, Stop};
+use crate::model::control::{Approval, HoldLevel, HoldSource, StopReason};
 use crate::settle::gate::SettlementGate;
 
 use super::steps::HistoryEvent;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::model::caller::Caller;
-use crate::model::request::{KeptChange, KeptName};
+use crate::model::request::{QueuedChange, QueuedName};
 
 /// Identifies the trade file that requests a change.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct FileMark {
+pub(crate) struct SourceFile {
     pub(crate) id: Option<u64>,
     /// Whether the file's totals exceed an approval threshold.
     pub(crate) needs_approval: bool,
@@ -43,11 +43,11 @@ pub(crate) struct FileMark {
 /// How long a change waits for ledger reads that cover the journal's gaps.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a caller waits for a change. After the timeout, the change continues in the background.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// Changes queued instructions.
 #[derive(Debug)]
-pub(super) struct Changes {
+pub(super) struct ChangeProcessor {
     pub(super) calendar: Arc<Calendar>,
     pub(super) gate: Arc<SettlementGate>,
     pub(super) names: Arc<Names>,
@@ -58,16 +58,16 @@ pub(super) struct Changes {
     pub(super) queries: Arc<Queries>,
     pub(super) parser: Arc<RequestParser>,
     /// One change at a time for each instruction.
-    pub(super) locks: Keyed<tokio::sync::Mutex<()>>,
+    pub(super) locks: RefCountedMap<tokio::sync::Mutex<()>>,
 }
 
-impl Changes {
+impl ChangeProcessor {
     pub(super) async fn change(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
-        name: KeptName,
-        change: KeptChange,
-    ) -> Result<KeptView, EngineError> {
+        name: QueuedName,
+        change: QueuedChange,
+    ) -> Result<QueuedView, EngineError> {
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.still_valid()?;
         let number = self.queries.number_of(&caller.sight(), &name).await?;
@@ -80,8 +80,8 @@ impl Changes {
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         number: u64,
-        change: &KeptChange,
-        file: FileMark,
+        change: &QueuedChange,
+        file: SourceFile,
         is_trial: bool,
     ) -> Result<(), EngineError> {
         let entry = self.state.entry(number).await?;
@@ -89,7 +89,7 @@ impl Changes {
             return self.changed(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
         }
         let party = Some(self.names.book().party_text(&entry.party()));
-        let name = KeptName { reference: entry.reference.to_string(), party, version: None };
+        let name = QueuedName { reference: entry.reference.to_string(), party, version: None };
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
         caller.still_valid()?;
         self.make_change(caller, number, None, change.clone(), Some(file)).await
@@ -101,14 +101,14 @@ impl Changes {
         caller: &Arc<dyn Caller>,
         number: u64,
         version: Option<u32>,
-        change: KeptChange,
-        file: Option<FileMark>,
+        change: QueuedChange,
+        file: Option<SourceFile>,
     ) -> Result<(), EngineError> {
         let (day, by) = (Arc::clone(self), Arc::clone(caller));
         let task = seams::tasks::spawn(async move { day.change_in_turn(&*by, number, version, &change, file).await });
         let late =
             || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
-        let changed = timeout(ANSWER_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
+        let changed = timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
         // Sync even after a refusal, which may also reveal state that is not durable yet.
         self.state.store.sync().await.map_err(outcome_unknown)?;
         changed
@@ -117,9 +117,9 @@ impl Changes {
     pub(super) async fn preview_change(
         &self,
         caller: &dyn Caller,
-        name: &KeptName,
-        change: &KeptChange,
-    ) -> Result<KeptPreview, EngineError> {
+        name: &QueuedName,
+        change: &QueuedChange,
+    ) -> Result<QueuedPreview, EngineError> {
         let entry = self.state.entry(self.queries.number_of(&caller.sight(), name).await?).await?;
         let changed = self.changed(caller, &entry, name.version, change, HoldSource::Request, true).await?;
         self.renderer.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
@@ -147,8 +147,8 @@ impl Changes {
         caller: &dyn Caller,
         number: u64,
         version: Option<u32>,
-        change: &KeptChange,
-        file: Option<FileMark>,
+        change: &QueuedChange,
+        file: Option<SourceFile>,
     ) -> Result<(), EngineError> {
         let lock = self.locks.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
@@ -158,7 +158,7 @@ impl Changes {
             before = self.state.entry(number).await?;
         }
         let actor = Actor::of(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
-        let stops = usize::from(!matches!(change, KeptChange::Release | KeptChange::Approve));
+        let stops = usize::from(!matches!(change, QueuedChange::Release | QueuedChange::Approve));
         // An instruction's first stop catches up only after blocking new attempts, so that none starts in the meantime.
         let catches_up_first = before.end.is_none() && (stops == 0 || before.stop().is_some());
         if catches_up_first {
@@ -190,7 +190,7 @@ impl Changes {
             return Ok(());
         }
         match self.state.entry(number).await? {
-            ended if ended.state == KeptState::Cancelled && *change == KeptChange::Cancel => {
+            ended if ended.state == QueuedState::Cancelled && *change == QueuedChange::Cancel => {
                 self.state.with_book(|book| book.request_cancellation(ended.references(), actor.name));
                 Ok(())
             }
@@ -214,20 +214,20 @@ impl Changes {
         &self,
         book: &mut Book,
         actor: Actor<'_>,
-        change: &KeptChange,
+        change: &QueuedChange,
         before: &InstructionDetails,
         after: QueuedInstruction,
     ) {
         let (number, by, now) = (after.number, actor.name, book.now);
         match change {
-            KeptChange::Hold => book.hold(number, actor, QueuedInstruction::place_hold),
-            KeptChange::Release => book.edit(number, by, "released it", |entry| entry.release(actor, now)),
-            KeptChange::Approve => book.edit(number, by, "approved it", |entry| entry.approve(now)),
-            KeptChange::Cancel => {
+            QueuedChange::Hold => book.hold(number, actor, QueuedInstruction::place_hold),
+            QueuedChange::Release => book.edit(number, by, "released it", |entry| entry.release(actor, now)),
+            QueuedChange::Approve => book.edit(number, by, "approved it", |entry| entry.approve(now)),
+            QueuedChange::Cancel => {
                 book.end(number, by, InstructionEnd::Cancelled(by.to_owned()));
                 book.request_cancellation(after.references(), by);
             }
-            KeptChange::Amend(amendment) => {
+            QueuedChange::Amend(amendment) => {
                 let has_new_terms = is_amended_beyond_priority(before, &after.details);
                 if has_new_terms {
                     book.unmatch(number);
@@ -253,12 +253,12 @@ impl Changes {
         caller: &dyn Caller,
         before: &QueuedInstruction,
         version: Option<u32>,
-        change: &KeptChange,
+        change: &QueuedChange,
         source: HoldSource,
         is_trial: bool,
     ) -> Result<Option<QueuedInstruction>, EngineError> {
         let (signers, mut after) = (before.details.signers(), before.clone());
-        if matches!(change, KeptChange::Hold | KeptChange::Cancel) {
+        if matches!(change, QueuedChange::Hold | QueuedChange::Cancel) {
             // either party of a swap may stop it
             signers.iter().map(|party| caller.may_act_for(party)).reduce(Result::or).transpose()?;
         } else {
@@ -266,12 +266,13 @@ impl Changes {
         }
         match (&before.end, change) {
             (None, _) => {}
-            (Some((InstructionEnd::Cancelled(_), _)), KeptChange::Cancel) => return Ok((!is_trial).then_some(after)),
-            (Some((InstructionEnd::Settled { .. }, _)), KeptChange::Release) => return Ok(None),
-            (Some((InstructionEnd::Settled { .. }, _)), KeptChange::Approve) if before.approval == Approval::Given => {}
+            (Some((InstructionEnd::Cancelled(_), _)), QueuedChange::Cancel) => return Ok((!is_trial).then_some(after)),
+            (Some((InstructionEnd::Settled { .. }, _)), QueuedChange::Release) => return Ok(None),
+            (Some((InstructionEnd::Settled { .. }, _)), QueuedChange::Approve)
+                if before.approval == Approval::Given => {}
             (Some(_), _) => return Err(has_ended(before, change)),
         }
-        if let KeptChange::Amend(amendment) = change {
+        if let QueuedChange::Amend(amendment) = change {
             // If the ledger is unreachable, its last known date is used.
             drop(self.calendar.refresh().await);
             self.gate.totals.refresh(&self.gate.rules()).await?;
@@ -287,22 +288,22 @@ impl Changes {
         }
         let (actor, now) = (Actor::of(caller, source), self.calendar.timestamp());
         match change {
-            KeptChange::Release | KeptChange::Approve if before.stop() == Some(Stop::OtherTerms) => {
-                return Err(EngineError::ReferenceTaken(OTHER_TERMS.to_owned()));
+            QueuedChange::Release | QueuedChange::Approve if before.stop() == Some(StopReason::OtherTerms) => {
+                return Err(EngineError::ReferenceTaken(OTHER_TERMS_MESSAGE.to_owned()));
             }
-            KeptChange::Hold => {
+            QueuedChange::Hold => {
                 after.place_hold(actor, now);
                 // a repeated hold only writes a marker, which a preview does not show
                 if is_trial && after.holds() == before.holds() {
                     return Ok(None);
                 }
             }
-            KeptChange::Release => {
+            QueuedChange::Release => {
                 may_submit(caller, before).and_then(|()| may_release(actor, before))?;
                 after.release(actor, now);
             }
-            KeptChange::Approve if before.approval == Approval::NotNeeded => {}
-            KeptChange::Approve => {
+            QueuedChange::Approve if before.approval == Approval::NotNeeded => {}
+            QueuedChange::Approve => {
                 may_approve(caller, before)?;
                 if version.is_none() && before.has_unseen_amendment(actor.name, None) {
                     return Err(unseen_amendment("version", before).into());
@@ -311,8 +312,8 @@ impl Changes {
                     after.approve(now);
                 }
             }
-            KeptChange::Cancel => after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), now)),
-            KeptChange::Amend(_) => {
+            QueuedChange::Cancel => after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), now)),
+            QueuedChange::Amend(_) => {
                 if is_amended_beyond_priority(&before.details, &after.details) {
                     self.parser.complete(caller, &mut after, self.calendar.today())?;
                 }
@@ -363,7 +364,7 @@ pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Res
     may_submit(caller, entry)
 }
 
-fn has_ended(entry: &QueuedInstruction, change: &KeptChange) -> EngineError {
+fn has_ended(entry: &QueuedInstruction, change: &QueuedChange) -> EngineError {
     let how = match &entry.end {
         Some((InstructionEnd::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
         Some((InstructionEnd::Cancelled(by), _)) => format!("was cancelled by {by}"),

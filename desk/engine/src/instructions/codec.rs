@@ -11,30 +11,30 @@ use super::hold::HoldReason;
 use super::steps::HistoryEvent;
 use crate::model::control::HoldSource;
 
-const AFTER_BACKUP: &str = "the desk has started from a backup, which lacks the holds, amendments and cancellations since. \
+const BACKUP_HOLD_TEXT: &str = "the desk has started from a backup, which lacks the holds, amendments and cancellations since. \
     Repeat those, then release it, or all such with POST /v1/day/release";
-const AFTER_NEW_JOURNAL: &str = "the desk has started with a new journal, so the ledger may have been restored or replaced. \
+const NEW_JOURNAL_HOLD_TEXT: &str = "the desk has started with a new journal, so the ledger may have been restored or replaced. \
     If it is still to settle, release it, or all such with POST /v1/day/release";
 /// The stored text before and after the token's name, for each hold source. The file entry must come first, because it
 /// has the same suffix as the request entry.
-const CALLER_HOLDS: [(HoldSource, &str, &str); 3] = [
+const CALLER_HOLD_TEMPLATES: [(HoldSource, &str, &str); 3] = [
     (HoldSource::File, "a file of ", " has put it on hold"),
     (HoldSource::Request, "", " has put it on hold"),
     (HoldSource::Submission, "", " has kept it on hold"),
 ];
 const CHOSEN_FOR_NETTING: &str = "chose it for netting";
-const AMENDED: &str = "amended it: ";
+const AMENDMENT_PREFIX: &str = "amended it: ";
 
 impl BorshSerialize for HoldReason {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match self {
             Self::Caller(by, source) => {
                 let (_, before, after) =
-                    CALLER_HOLDS.iter().find(|(of, ..)| of == source).expect("every source is listed");
+                    CALLER_HOLD_TEMPLATES.iter().find(|(of, ..)| of == source).expect("every source is listed");
                 format!("{before}{by}{after}").serialize(writer)
             }
-            Self::Backup => AFTER_BACKUP.serialize(writer),
-            Self::NewJournal => AFTER_NEW_JOURNAL.serialize(writer),
+            Self::Backup => BACKUP_HOLD_TEXT.serialize(writer),
+            Self::NewJournal => NEW_JOURNAL_HOLD_TEXT.serialize(writer),
             Self::Suspended(why) => why.serialize(writer),
         }
     }
@@ -43,12 +43,12 @@ impl BorshSerialize for HoldReason {
 impl BorshDeserialize for HoldReason {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let text = String::deserialize_reader(reader)?;
-        let of_caller = CALLER_HOLDS.into_iter().find_map(|(source, before, after)| {
+        let of_caller = CALLER_HOLD_TEMPLATES.into_iter().find_map(|(source, before, after)| {
             Some(Self::Caller(text.strip_prefix(before)?.strip_suffix(after)?.to_owned(), source))
         });
         Ok(match text.as_str() {
-            AFTER_BACKUP => Self::Backup,
-            AFTER_NEW_JOURNAL => Self::NewJournal,
+            BACKUP_HOLD_TEXT => Self::Backup,
+            NEW_JOURNAL_HOLD_TEXT => Self::NewJournal,
             _ => of_caller.unwrap_or(Self::Suspended(text)),
         })
     }
@@ -58,7 +58,7 @@ impl BorshSerialize for HistoryEvent {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match self {
             Self::ChosenForNetting => CHOSEN_FOR_NETTING.serialize(writer),
-            Self::Amended(fields) => format!("{AMENDED}{fields}").serialize(writer),
+            Self::Amended(fields) => format!("{AMENDMENT_PREFIX}{fields}").serialize(writer),
             Self::Remark(text) => text.serialize(writer),
         }
     }
@@ -67,7 +67,7 @@ impl BorshSerialize for HistoryEvent {
 impl BorshDeserialize for HistoryEvent {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let text = String::deserialize_reader(reader)?;
-        Ok(match text.strip_prefix(AMENDED) {
+        Ok(match text.strip_prefix(AMENDMENT_PREFIX) {
             Some(fields) => Self::Amended(fields.to_owned()),
             None if text == CHOSEN_FOR_NETTING => Self::ChosenForNetting,
             None => Self::Remark(text),

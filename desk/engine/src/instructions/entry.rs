@@ -14,15 +14,15 @@ use super::steps::{HistoryEvent, HistoryStep};
 use crate::model::calendar::SettlementDate;
 use crate::model::control::Approval;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
-use crate::model::request::KeptAction;
+use crate::model::request::QueuedAction;
 use crate::settle::daily_totals::Delivery;
 
 pub(super) use controls::{Actor, InstructionControls};
 
 /// The maximum number of steps in an instruction's history. The first step and the newest ones are retained.
-const HISTORY_MAX: usize = 200;
+const HISTORY_STEPS_MAX: usize = 200;
 /// The actor name of the desk itself in an instruction's history. No token can have this name.
-pub(super) const DESK: &str = "the desk";
+pub(super) const DESK_ACTOR: &str = "the desk";
 
 /// The lifecycle state of a queued instruction. `settled`, `cancelled` and `expired` are final.
 #[derive(
@@ -41,7 +41,8 @@ pub(super) const DESK: &str = "the desk";
 )]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
-pub enum KeptState {
+#[schema(as = KeptState)]
+pub enum QueuedState {
     AwaitingApproval,
     OnHold,
     NotDue,
@@ -53,7 +54,7 @@ pub enum KeptState {
     Expired,
 }
 
-impl KeptState {
+impl QueuedState {
     /// All states, in lifecycle order.
     pub const ALL: [Self; 9] = [
         Self::AwaitingApproval,
@@ -96,7 +97,7 @@ impl KeptState {
 /// The details of an instruction, resolved to ledger parties, assets and quantities.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct InstructionDetails {
-    pub(super) action: KeptAction,
+    pub(super) action: QueuedAction,
     pub(super) deliver: Leg,
     /// The leg that the party receives in a trade or a swap.
     pub(super) receive: Option<Leg>,
@@ -124,13 +125,13 @@ impl InstructionDetails {
 
     /// Returns the parties that must sign for the instruction.
     pub(super) fn signers(&self) -> Vec<Party> {
-        [self.party()].into_iter().chain((self.action == KeptAction::Swap).then_some(self.counterparty())).collect()
+        [self.party()].into_iter().chain((self.action == QueuedAction::Swap).then_some(self.counterparty())).collect()
     }
 
     /// Whether the instruction is the side of a trade that pays the cash.
     pub(super) fn is_purchase(&self) -> bool {
         let cash = self.receive.map(|receive| security_and_cash([self.deliver, receive])[1]);
-        self.action == KeptAction::Trade && cash == Some(self.deliver)
+        self.action == QueuedAction::Trade && cash == Some(self.deliver)
     }
 
     pub(super) fn digest(&self) -> [u8; 32] {
@@ -151,7 +152,7 @@ pub(super) enum InstructionEnd {
     /// The instruction was cancelled by the token with this name.
     Cancelled(String),
     /// The instruction expired while it was in this state.
-    Expired(KeptState),
+    Expired(QueuedState),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -181,7 +182,7 @@ pub(super) struct QueuedInstruction {
     /// Whether the instruction's offer is open on the ledger.
     pub(super) is_offered: bool,
     /// The last state other than `settling`, or `settling` if there has been no other.
-    pub(super) state: KeptState,
+    pub(super) state: QueuedState,
     /// How the instruction ended, and when the desk learned of that.
     pub(super) end: Option<(InstructionEnd, LogTime)>,
     pub(super) history: Vec<HistoryStep>,
@@ -212,7 +213,7 @@ impl QueuedInstruction {
 
     /// Whether the instruction reaches its counterparty through an offer on the ledger.
     pub(super) fn makes_offers(&self) -> bool {
-        self.is_remote && self.details.action == KeptAction::Trade && !self.details.is_purchase()
+        self.is_remote && self.details.action == QueuedAction::Trade && !self.details.is_purchase()
     }
 
     /// Whether `record`, found under the instruction's reference, is an unsettled offer. An offer imported from the
@@ -241,7 +242,7 @@ impl QueuedInstruction {
 
     /// Returns the instruction's side for matching, or `None` if it is not a trade.
     pub(super) fn side(&self) -> Option<Side> {
-        let receive = self.details.receive.filter(|_| self.details.action == KeptAction::Trade)?;
+        let receive = self.details.receive.filter(|_| self.details.action == QueuedAction::Trade)?;
         let [security, cash] = security_and_cash([self.details.deliver, receive]);
         Some(Side {
             is_buyer: self.details.is_purchase(),
@@ -286,7 +287,7 @@ impl QueuedInstruction {
     }
 
     pub(super) fn note(&mut self, time: LogTime, by: &str, what: impl Into<HistoryEvent>) {
-        if self.history.len() >= HISTORY_MAX {
+        if self.history.len() >= HISTORY_STEPS_MAX {
             self.history.remove(1);
         }
         self.history.push(HistoryStep { time, by: by.to_owned(), what: what.into() });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proto::Problem;
 use tokio::time::{Instant, sleep};
 
-use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::hold::HoldReason;
 use super::reconcile::Reconciler;
 use super::state::BookStore;
@@ -15,7 +15,7 @@ use super::store::StoreScan;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
-use crate::model::control::Stop;
+use crate::model::control::StopReason;
 use crate::model::record::SettlementStatus;
 
 /// The number of instructions per comparison with the journal. Each comparison blocks payments from using the journal.
@@ -51,7 +51,8 @@ impl Auditor {
     pub(super) async fn sweep(&self) -> Result<(), Problem> {
         let mut before = u64::MAX;
         loop {
-            let mut page = self.state.store.scan(StoreScan::Ended(KeptState::Cancelled), before, PAGE_ENTRIES).await?;
+            let mut page =
+                self.state.store.scan(StoreScan::Ended(QueuedState::Cancelled), before, PAGE_ENTRIES).await?;
             let Some(last) = page.last() else { return Ok(()) };
             before = last.number;
             page.retain(|entry| entry.controls.exception.is_none());
@@ -66,8 +67,8 @@ impl Auditor {
     /// Checks whether an ended instruction has settled despite a stop, and returns it with any such exception recorded.
     pub(super) async fn checked(&self, mut entry: QueuedInstruction) -> Result<QueuedInstruction, Problem> {
         let stop = match &entry.end {
-            Some((InstructionEnd::Cancelled(_), _)) => Some(Stop::Cancelled),
-            Some((InstructionEnd::Expired(_), _)) => entry.stop().filter(|stop| *stop != Stop::OtherTerms),
+            Some((InstructionEnd::Cancelled(_), _)) => Some(StopReason::Cancelled),
+            Some((InstructionEnd::Expired(_), _)) => entry.stop().filter(|stop| *stop != StopReason::OtherTerms),
             Some((InstructionEnd::Settled { .. }, _)) | None => None,
         };
         let Some(stop) = stop.filter(|_| entry.controls.exception.is_none()) else { return Ok(entry) };

@@ -13,15 +13,15 @@ use utoipa::ToSchema;
 
 use super::book::Book;
 use super::changes::{may_approve, unseen_amendment};
-use super::entry::{InstructionDetails, KeptState, QueuedInstruction};
+use super::entry::{InstructionDetails, QueuedInstruction, QueuedState};
 use super::publisher::Publisher;
 use super::reconcile::Reconciler;
-use super::request::USUAL_PRIORITY;
+use super::request::DEFAULT_PRIORITY;
 use super::search::Queries;
-use super::state::{BookStore, EXAMINATION_TIMEOUT};
+use super::state::{BookStore, SETTLING_TIMEOUT};
 use super::steps::HistoryEvent;
 use super::store::StoreScan;
-use super::view::KeptView;
+use super::view::QueuedView;
 use crate::base::error::EngineError;
 use crate::history::assets::Assets;
 use crate::history::names::Names;
@@ -29,8 +29,8 @@ use crate::instructions::entry::Actor;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::control::{Approval, HoldSource};
-use crate::model::request::{Amendment, KeptAction, KeptChange};
-use crate::model::visibility::Sight;
+use crate::model::request::{Amendment, QueuedAction, QueuedChange};
+use crate::model::visibility::Visibility;
 use crate::settle::gate::ReferenceGuard;
 
 /// The number of instructions per read from the store.
@@ -102,8 +102,8 @@ impl StatedTerms {
     fn over(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
         let (own, other): (Vec<Leg>, Vec<Leg>) = self.legs.iter().partition(|leg| leg.payer == details.party());
         let is_alike =
-            self.is_issue == (details.action == KeptAction::Issue) && other.len() == details.receive.iter().len();
-        let common_reference = self.common_reference.clone().filter(|_| details.action == KeptAction::Trade);
+            self.is_issue == (details.action == QueuedAction::Issue) && other.len() == details.receive.iter().len();
+        let common_reference = self.common_reference.clone().filter(|_| details.action == QueuedAction::Trade);
         Some(InstructionDetails {
             deliver: *own.first().filter(|_| is_alike)?,
             receive: other.first().copied(),
@@ -123,7 +123,7 @@ impl StatedTerms {
             date,
             last_day,
             tolerance,
-            priority: USUAL_PRIORITY,
+            priority: DEFAULT_PRIORITY,
             ..entry.details.clone()
         };
         self.over(&blank).is_some_and(|first| first.digest() == entry.first_digest)
@@ -194,7 +194,7 @@ impl FileChanges {
             .await?
             .history
             .iter()
-            .any(|step| step.time >= time && step.by != super::entry::DESK))
+            .any(|step| step.time >= time && step.by != super::entry::DESK_ACTOR))
     }
 
     /// Returns the changes, in order, that bring an instruction into the state that a line requests.
@@ -203,17 +203,17 @@ impl FileChanges {
         caller: &dyn Caller,
         number: u64,
         wish: &LineRequest,
-    ) -> Result<Vec<KeptChange>, EngineError> {
+    ) -> Result<Vec<QueuedChange>, EngineError> {
         let entry = self.state.entry(number).await?;
         if wish.cancels {
             let is_over =
-                entry.state == KeptState::Expired || (entry.state == KeptState::Cancelled && wish.is_stop_recorded);
-            return Ok(if is_over { Vec::new() } else { vec![KeptChange::Cancel] });
+                entry.state == QueuedState::Expired || (entry.state == QueuedState::Cancelled && wish.is_stop_recorded);
+            return Ok(if is_over { Vec::new() } else { vec![QueuedChange::Cancel] });
         }
         // A hold that the desk placed after a restore is released in bulk, so it cannot substitute for this hold.
         let is_held = wish.is_stop_recorded && entry.control().holds.contains_key(&caller.hold_level());
         let mut changes: Vec<_> =
-            (wish.holds && !is_held && entry.end.is_none()).then_some(KeptChange::Hold).into_iter().collect();
+            (wish.holds && !is_held && entry.end.is_none()).then_some(QueuedChange::Hold).into_iter().collect();
         let Some(terms) = &wish.terms else { return Ok(changes) };
         let taken = |why: &str| EngineError::ReferenceTaken(format!("{:?} {why}", entry.reference.as_str()));
         match terms.over(&entry.details) {
@@ -227,7 +227,7 @@ impl FileChanges {
                          later amendment",
                     ));
                 }
-                changes.push(KeptChange::Amend(Box::new(amendment)));
+                changes.push(QueuedChange::Amend(Box::new(amendment)));
             }
             _ if terms.were_first(&entry) => {}
             _ if entry.end.is_some() => {
@@ -245,7 +245,7 @@ impl FileChanges {
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
         changes.extend(
             (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())
-                .then_some(KeptChange::Release),
+                .then_some(QueuedChange::Release),
         );
         Ok(changes)
     }
@@ -275,17 +275,17 @@ impl FileChanges {
     }
 
     /// An instruction as it is now, and whether its party pays the cash of a trade.
-    pub(crate) async fn view_for_line(&self, sight: &Sight, number: u64) -> Result<(KeptView, bool), Problem> {
+    pub(crate) async fn view_for_line(&self, sight: &Visibility, number: u64) -> Result<(QueuedView, bool), Problem> {
         Ok((
             self.queries.acknowledge(sight, vec![number]).await?.swap_remove(0),
             self.state.entry(number).await?.details.is_purchase(),
         ))
     }
 
-    pub(super) async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+    pub(super) async fn of_file(&self, sight: &Visibility, file: u64) -> Result<FileInstructions, Problem> {
         let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
         loop {
-            let page = self.state.store.scan(StoreScan::OfFile(file), before, PAGE_ENTRIES).await?;
+            let page = self.state.store.scan(StoreScan::FromFile(file), before, PAGE_ENTRIES).await?;
             let Some(last) = page.last() else { break };
             before = last.number;
             for entry in page.iter().filter(|entry| is_seen(sight, entry)) {
@@ -295,7 +295,7 @@ impl FileChanges {
         Ok(FileInstructions { states, approval: self.approval_of(sight, file).await? })
     }
 
-    pub(super) fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+    pub(super) fn files_awaiting_approval(&self, sight: &Visibility) -> BTreeMap<u64, u64> {
         self.state.with_book(|book| {
             let mut files = BTreeMap::new();
             awaiting(book, sight).filter_map(|entry| entry.file).for_each(|file| *files.entry(file).or_default() += 1);
@@ -338,7 +338,7 @@ impl FileChanges {
         })?;
         self.state.store.sync().await?;
         let count = numbers.len();
-        drop(timeout(EXAMINATION_TIMEOUT, self.reconciler.until_at_rest(numbers)).await);
+        drop(timeout(SETTLING_TIMEOUT, self.reconciler.until_at_rest(numbers)).await);
         Ok(count)
     }
 
@@ -381,7 +381,7 @@ impl FileChanges {
         self.publisher.until_shared(references).await
     }
 
-    async fn approval_of(&self, sight: &Sight, file: u64) -> Result<Option<FileApproval>, Problem> {
+    async fn approval_of(&self, sight: &Visibility, file: u64) -> Result<Option<FileApproval>, Problem> {
         let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
         let mut approval = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
@@ -410,12 +410,12 @@ impl FileChanges {
     }
 }
 
-fn is_seen(sight: &Sight, entry: &QueuedInstruction) -> bool {
+fn is_seen(sight: &Visibility, entry: &QueuedInstruction) -> bool {
     entry.details.signers().iter().any(|party| sight.includes(party))
 }
 
-fn awaiting<'a>(book: &'a Book, sight: &'a Sight) -> impl Iterator<Item = &'a QueuedInstruction> {
-    let numbers = book.by_state.range((KeptState::AwaitingApproval, 0)..=(KeptState::AwaitingApproval, u64::MAX));
+fn awaiting<'a>(book: &'a Book, sight: &'a Visibility) -> impl Iterator<Item = &'a QueuedInstruction> {
+    let numbers = book.by_state.range((QueuedState::AwaitingApproval, 0)..=(QueuedState::AwaitingApproval, u64::MAX));
     let entries = numbers.filter_map(|(_, number)| Some(&book.entries.get(number)?.entry));
     entries.filter(|entry| entry.approval == Approval::Awaited && is_seen(sight, entry))
 }

@@ -10,14 +10,14 @@ use ledger::{AssetType, Party};
 use tokio::time::Instant;
 
 /// The maximum number of balance reads in flight.
-const READS_MAX: usize = 8;
+const CONCURRENT_READS_MAX: usize = 8;
 /// The pause before rereading a balance after incoming funds, as a multiple of the cost of a read, so that payments are
 /// not slowed.
 const PAUSE_FACTOR: u32 = 9;
 /// The pause before a periodic reread that no event has prompted, as a multiple of the cost of a read.
 const SWEEP_PAUSE_FACTOR: u32 = 99;
 /// The cap on the estimated cost of a party's first balance read.
-const FIRST_COST_MAX: Duration = Duration::from_millis(100);
+const FIRST_READ_COST_MAX: Duration = Duration::from_millis(100);
 /// The minimum pause before a reread that is not urgent.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
@@ -28,7 +28,7 @@ pub(super) type Amounts = BTreeMap<AssetType, i128>;
 
 /// The amount that an attempt debits from an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Need {
+pub(super) struct FundingNeed {
     pub(super) account: Account,
     pub(super) quantity: i128,
 }
@@ -97,7 +97,7 @@ impl Funds {
         self.forget_if_unused(party);
     }
 
-    pub(super) fn reserve(&mut self, Need { account: (party, asset), quantity }: Need) {
+    pub(super) fn reserve(&mut self, FundingNeed { account: (party, asset), quantity }: FundingNeed) {
         let funds = self.parties.entry(party).or_default();
         funds.users += 1;
         *funds.reserved.entry(asset).or_default() += quantity;
@@ -106,7 +106,7 @@ impl Funds {
     }
 
     /// Ends a reservation, whether the funds were spent or not.
-    pub(super) fn release(&mut self, Need { account: (party, asset), quantity }: Need) {
+    pub(super) fn release(&mut self, FundingNeed { account: (party, asset), quantity }: FundingNeed) {
         let reserved = self.parties.entry(party).or_default().reserved.entry(asset).or_default();
         assert!(*reserved >= quantity, "only reserved funds are released");
         *reserved -= quantity;
@@ -151,7 +151,7 @@ impl Funds {
         let due: BTreeSet<Party> = self.urgent.iter().chain(stale).chain(swept).filter(is_idle).copied().collect();
         let mut due = Vec::from_iter(due);
         due.sort_by_key(|party| self.parties.get(party).map(|funds| funds.as_of));
-        due.truncate(READS_MAX - self.reads);
+        due.truncate(CONCURRENT_READS_MAX - self.reads);
         for party in &due {
             (self.tick, self.reads) = (self.tick + 1, self.reads + 1);
             self.urgent.remove(party);
@@ -172,7 +172,7 @@ impl Funds {
                 unseen.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
                 (funds.free, funds.as_of) = (Some(free), tick);
                 // Take the faster of the last two reads, because a single slow read usually indicates an outage.
-                let cost = took.min(funds.took.replace(took).unwrap_or(FIRST_COST_MAX));
+                let cost = took.min(funds.took.replace(took).unwrap_or(FIRST_READ_COST_MAX));
                 funds.rest = Some((Instant::now(), cost));
             }
             None => _ = self.urgent.insert(party),

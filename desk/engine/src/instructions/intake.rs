@@ -10,12 +10,12 @@ use proto::{Problem, ProblemKind};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::entry::{KeptState, QueuedInstruction};
+use super::entry::{QueuedInstruction, QueuedState};
 use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::search::Queries;
 use super::state::BookStore;
-use super::view::{KeptPreview, KeptView, Renderer};
+use super::view::{QueuedPreview, QueuedView, Renderer};
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
@@ -25,18 +25,18 @@ use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::control::{Approval, ControlChain, HoldSource};
 use crate::model::record::SettlementRecord;
-use crate::model::request::KeptRequest;
+use crate::model::request::QueuedRequest;
 use crate::settle::control_log::ControlLog;
 use crate::settle::gate::{ReferenceGuard, SettlementGate};
 
 /// The maximum number of open instructions. Each takes about three kilobytes of memory.
-const OPEN_MAX: usize = 500_000;
+const OPEN_INSTRUCTIONS_MAX: usize = 500_000;
 /// The number of instructions that enter the book together, so that their priorities apply among them.
-const TOGETHER_MAX: usize = 1_024;
+const ADMISSION_BATCH_MAX: usize = 1_024;
 /// How long a request waits to catch up with the ledger. It can be short, because every attempt catches up again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of requests that are parsed concurrently.
-const READING_MAX: usize = 64;
+const CONCURRENT_DRAFTS_MAX: usize = 64;
 
 /// A parsed instruction that is not admitted yet, with its related journal records.
 struct Draft {
@@ -54,7 +54,7 @@ struct Draft {
 /// Whether an instruction is new.
 enum Admission {
     New(Box<Draft>),
-    Repeat(u64),
+    Resubmission(u64),
 }
 
 /// Admits new instructions.
@@ -75,17 +75,21 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    pub(super) async fn keep(&self, caller: &Arc<dyn Caller>, request: KeptRequest) -> Result<KeptView, EngineError> {
+    pub(super) async fn keep(
+        &self,
+        caller: &Arc<dyn Caller>,
+        request: QueuedRequest,
+    ) -> Result<QueuedView, EngineError> {
         self.keep_all(caller, vec![request]).await.swap_remove(0)
     }
 
     pub(super) async fn keep_all(
         &self,
         caller: &Arc<dyn Caller>,
-        requests: Vec<KeptRequest>,
-    ) -> Vec<Result<KeptView, EngineError>> {
+        requests: Vec<QueuedRequest>,
+    ) -> Vec<Result<QueuedView, EngineError>> {
         let mut numbers = Vec::with_capacity(requests.len());
-        for together in requests.chunks(TOGETHER_MAX) {
+        for together in requests.chunks(ADMISSION_BATCH_MAX) {
             numbers.extend(self.admit_all(&**caller, together).await);
         }
         for (index, (request, number)) in requests.iter().zip(&numbers).enumerate() {
@@ -95,7 +99,7 @@ impl Intake {
         }
         self.state.until_examined(numbers.iter().flatten().copied().collect()).await;
         let (sight, mut views) = (caller.sight(), Vec::with_capacity(numbers.len()));
-        for together in numbers.chunks(TOGETHER_MAX) {
+        for together in numbers.chunks(ADMISSION_BATCH_MAX) {
             let mut shown = self
                 .queries
                 .acknowledge(&sight, together.iter().flatten().copied().collect())
@@ -115,7 +119,11 @@ impl Intake {
         views
     }
 
-    pub(super) async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+    pub(super) async fn preview(
+        &self,
+        caller: &dyn Caller,
+        request: &QueuedRequest,
+    ) -> Result<QueuedPreview, EngineError> {
         self.catch_up().await?;
         let draft = self.draft(caller, request, true).await?;
         let known = self.state.store.numbers_of(draft.entry.references()).await?;
@@ -125,20 +133,21 @@ impl Intake {
                 draft.entry.merge_controls(&draft.chains, self.calendar.timestamp());
                 self.renderer.preview_of(&draft.entry, draft.used.is_some()).await
             }
-            Admission::Repeat(number) => self.renderer.preview_of(&self.state.entry(number).await?, true).await,
+            Admission::Resubmission(number) => self.renderer.preview_of(&self.state.entry(number).await?, true).await,
         }
     }
 
     pub(super) async fn admit_all(
         &self,
         caller: &dyn Caller,
-        requests: &[KeptRequest],
+        requests: &[QueuedRequest],
     ) -> Vec<Result<u64, EngineError>> {
         if let Err(problem) = self.catch_up().await {
             return requests.iter().map(|_| Err(problem.clone().into())).collect();
         }
         let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
-        let drafts: Vec<Result<Draft, EngineError>> = stream::iter(drafts).buffered(READING_MAX).collect().await;
+        let drafts: Vec<Result<Draft, EngineError>> =
+            stream::iter(drafts).buffered(CONCURRENT_DRAFTS_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
             // Catch up so that matching sees all existing offers. If that fails, the instructions are still queued.
             drop(self.follower.confirm().await);
@@ -151,7 +160,7 @@ impl Intake {
             Ok(known) => known.into_iter(),
             Err(problem) => return requests.iter().map(|_| Err(problem.clone().into())).collect(),
         };
-        let room = OPEN_MAX.saturating_sub(self.state.with_book(|book| book.entries.len()));
+        let room = OPEN_INSTRUCTIONS_MAX.saturating_sub(self.state.with_book(|book| book.entries.len()));
         let (mut new, mut results) = (Vec::<Draft>::new(), Vec::new());
         let mut repeated_holds = Vec::new();
         let mut places = BTreeMap::<NoteId, usize>::new();
@@ -166,13 +175,13 @@ impl Intake {
                 draft.entry.number = *last_number + 1;
                 let hold = draft.hold;
                 match self.admission(caller, draft, known).await? {
-                    Admission::Repeat(number) => {
+                    Admission::Resubmission(number) => {
                         repeated_holds.extend(hold.map(|source| (number, source)));
                         Ok(number)
                     }
                     Admission::New(_) if new.len() >= room => {
                         let why = format!(
-                            "the desk has reached its limit of {OPEN_MAX} open instructions: cancel \
+                            "the desk has reached its limit of {OPEN_INSTRUCTIONS_MAX} open instructions: cancel \
                             some, or retry later"
                         );
                         Err(Problem::new(ProblemKind::Overloaded, why).into())
@@ -208,13 +217,13 @@ impl Intake {
         results
     }
 
-    async fn recorded_draft(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<Draft, EngineError> {
+    async fn recorded_draft(&self, caller: &dyn Caller, request: &QueuedRequest) -> Result<Draft, EngineError> {
         caller.record_change("instruction to keep", json!(request))?;
         caller.still_valid()?;
         Box::pin(self.draft(caller, request, false)).await
     }
 
-    async fn draft(&self, caller: &dyn Caller, request: &KeptRequest, is_trial: bool) -> Result<Draft, EngineError> {
+    async fn draft(&self, caller: &dyn Caller, request: &QueuedRequest, is_trial: bool) -> Result<Draft, EngineError> {
         let (reference, details) = self.parser.read_request(caller, request, is_trial).await?;
         let entry = QueuedInstruction {
             number: 0,
@@ -231,7 +240,7 @@ impl Intake {
             controls: InstructionControls::default(),
             partner: None,
             is_offered: false,
-            state: KeptState::Settling,
+            state: QueuedState::Settling,
             end: None,
             history: Vec::new(),
             details,
@@ -277,7 +286,7 @@ impl Intake {
         known: Vec<Option<u64>>,
     ) -> Result<Admission, EngineError> {
         if let Some(number) = known.into_iter().flatten().next() {
-            return expect_repeat(&self.state.entry(number).await?, &draft.entry).map(Admission::Repeat);
+            return expect_repeat(&self.state.entry(number).await?, &draft.entry).map(Admission::Resubmission);
         }
         self.parser.complete(caller, &mut draft.entry, self.calendar.today())?;
         let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());

@@ -21,9 +21,9 @@ const CURRENCIES: &str = "AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BG
     ZMW ZWG";
 /// How many of the newest sides between two parties are searched for near matches, in addition to the sides that share
 /// a reference.
-const NEAR_EXAMINED_MAX: usize = 1_000;
+const NEAR_MATCH_SCAN_MAX: usize = 1_000;
 /// The maximum number of near matches shown for one side.
-const NEAR_MAX: usize = 3;
+const NEAR_MATCHES_MAX: usize = 3;
 
 /// Sorts a trade's legs into security and cash. The cash leg is the currency. If both or neither are currencies, it is
 /// the symbol that sorts last.
@@ -46,7 +46,7 @@ pub(super) fn link_of(reference: &SettlementReference) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(super) enum SideId {
     /// The number of a queued instruction.
-    Kept(u64),
+    Queued(u64),
     /// The position of a proposal on the ledger.
     Offer(u64),
 }
@@ -78,28 +78,28 @@ pub(super) enum SideField {
 }
 
 /// The instructing party and its counterparty.
-type Pair = (Party, Party);
+type PartyPair = (Party, Party);
 /// The fields that must match exactly: parties, direction, security, quantity and cash asset.
-type Bucket = (Pair, bool, AssetType, Quantity, AssetType);
+type MatchBucket = (PartyPair, bool, AssetType, Quantity, AssetType);
 /// A side's cash amount, tolerance, date and whether it has a common reference. Sides with the same bucket and variant
 /// match the same counterparts, unless their common references differ.
-type Variant = (Quantity, Quantity, Option<SettlementDate>, bool);
+type MatchVariant = (Quantity, Quantity, Option<SettlementDate>, bool);
 
 impl Side {
-    const fn pair(&self) -> Pair {
+    const fn pair(&self) -> PartyPair {
         let paid = if self.is_buyer { self.cash } else { self.security };
         (paid.payer, paid.receiver)
     }
 
-    const fn other_pair(&self) -> Pair {
+    const fn other_pair(&self) -> PartyPair {
         (self.pair().1, self.pair().0)
     }
 
-    const fn bucket(&self) -> Bucket {
+    const fn bucket(&self) -> MatchBucket {
         (self.pair(), self.is_buyer, self.security.asset, self.security.quantity, self.cash.asset)
     }
 
-    const fn variant(&self) -> Variant {
+    const fn variant(&self) -> MatchVariant {
         (self.cash.quantity, self.tolerance, self.date, self.common.is_some())
     }
 
@@ -135,19 +135,19 @@ fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct UnmatchedSides {
     sides: BTreeMap<SideId, Side>,
-    buckets: BTreeMap<Bucket, BTreeMap<Variant, BTreeSet<SideId>>>,
-    by_link: BTreeSet<(Pair, u64, SideId)>,
-    by_pair: BTreeSet<(Pair, SideId)>,
+    buckets: BTreeMap<MatchBucket, BTreeMap<MatchVariant, BTreeSet<SideId>>>,
+    by_link: BTreeSet<(PartyPair, u64, SideId)>,
+    by_pair: BTreeSet<(PartyPair, SideId)>,
 }
 
-const FIRST: SideId = SideId::Kept(0);
-const LAST: SideId = SideId::Offer(u64::MAX);
+const SIDE_ID_MIN: SideId = SideId::Queued(0);
+const SIDE_ID_MAX: SideId = SideId::Offer(u64::MAX);
 
 impl UnmatchedSides {
     /// Removes and returns the matching side, or inserts `side` if there is no match.
     pub(super) fn match_or_insert(&mut self, id: SideId, side: Side) -> Option<SideId> {
         // Two offers never match each other here, because their senders must settle them.
-        let newest = if matches!(id, SideId::Offer(_)) { SideId::Kept(u64::MAX) } else { LAST };
+        let newest = if matches!(id, SideId::Offer(_)) { SideId::Queued(u64::MAX) } else { SIDE_ID_MAX };
         let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
         let linked = self.linked(&side).find(is_match).map(|(other, _)| other);
         if let Some(found) = linked.or_else(|| self.oldest_equal(&side, newest)) {
@@ -179,17 +179,19 @@ impl UnmatchedSides {
     /// The counterparty's sides that share a reference with this one, or differ from it in one field.
     pub(super) fn near(&self, side: &Side) -> Vec<(SideId, Side, Vec<SideField>)> {
         let pair = side.other_pair();
-        let newest = self.by_pair.range((pair, FIRST)..=(pair, LAST)).rev().take(NEAR_EXAMINED_MAX);
+        let newest = self.by_pair.range((pair, SIDE_ID_MIN)..=(pair, SIDE_ID_MAX)).rev().take(NEAR_MATCH_SCAN_MAX);
         let newest = newest.filter_map(|(_, id)| Some((*id, self.sides.get(id)?)));
         let alike = newest.filter(|(_, other)| side.differences(other).count() == 1);
         let mut seen = BTreeSet::new();
-        let found = self.linked(side).chain(alike).filter(|(id, _)| seen.insert(*id)).take(NEAR_MAX);
+        let found = self.linked(side).chain(alike).filter(|(id, _)| seen.insert(*id)).take(NEAR_MATCHES_MAX);
         found.map(|(id, other)| (id, *other, side.differences(other).collect())).collect()
     }
 
     fn linked(&self, side: &Side) -> impl Iterator<Item = (SideId, &Side)> {
         let pair = side.other_pair();
-        let ids = side.links().flat_map(move |link| self.by_link.range((pair, link, FIRST)..=(pair, link, LAST)));
+        let ids = side
+            .links()
+            .flat_map(move |link| self.by_link.range((pair, link, SIDE_ID_MIN)..=(pair, link, SIDE_ID_MAX)));
         ids.filter_map(|(_, _, id)| Some((*id, self.sides.get(id)?)))
     }
 

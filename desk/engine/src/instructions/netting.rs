@@ -41,9 +41,9 @@ const GATHER_PAUSE: Duration = Duration::from_millis(10);
 const FUNDS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long no funds must arrive before a request's funding counts as complete: first for an idle desk, then for a busy
 /// one.
-const FUNDING_QUIET: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
+const FUNDING_QUIET_PERIODS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(400)];
 /// The polling interval while netting waits for balances to be read.
-const FUNDS_PAUSE: Duration = Duration::from_millis(2);
+const FUNDS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause after a netting run that found no set, as a multiple of the run's duration.
 const PAUSE_FACTOR: u32 = 3;
 /// Chooses and submits netting sets.
@@ -118,7 +118,7 @@ impl Netter {
     async fn choose_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
             while self.state.with_book(|book| book.queues.holds_gross() && !self.are_funds_known(book)) {
-                sleep(FUNDS_PAUSE).await;
+                sleep(FUNDS_POLL_INTERVAL).await;
             }
         };
         drop(timeout(FUNDS_TIMEOUT, funds_are_read).await);
@@ -141,7 +141,7 @@ impl Netter {
     }
 
     fn are_funds_known(&self, book: &Book) -> bool {
-        let quiet = FUNDING_QUIET[usize::from(book.attempts > 0 || self.settler.is_busy())];
+        let quiet = FUNDING_QUIET_PERIODS[usize::from(book.attempts > 0 || self.settler.is_busy())];
         book.queues.are_arrivals_examined()
             && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.are_current())
     }

@@ -27,9 +27,9 @@ use crate::settle::control_log::{ControlLog, MarkerContent};
 use crate::settle::gate::{Cancellation, SettlementGate};
 
 /// The maximum number of instructions, and separately of cancellations, that one round publishes.
-const ROUND_MAX: usize = 1_024;
+const ROUND_ENTRIES_MAX: usize = 1_024;
 /// The maximum number of concurrent marker reads.
-const READS_MAX: usize = 64;
+const CONCURRENT_READS_MAX: usize = 64;
 /// How long a response waits for the next round, within a total of `SHARING_TIMEOUT`. After that, it reports the change
 /// as local only.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ const SHARING_TIMEOUT: Duration = Duration::from_secs(20);
 const CONFLICT_PAUSE_MS: u64 = 100;
 
 /// Added to a response whose change is only local.
-pub(crate) const UNSHARED: &str =
+pub(crate) const LOCAL_ONLY_NOTICE: &str =
     "Other desks cannot see this change until it is recorded on the ledger. This desk keeps retrying";
 
 /// A marker to append: its party, its number in the chain, and its content.
@@ -67,7 +67,7 @@ impl Publisher {
                 let pending = book.to_publish.iter().filter_map(|number| Some(&book.entries.get(number)?.entry));
                 pending
                     .filter(|it| it.details.signers().iter().all(|party| self.names.can_act_for(party)))
-                    .take(ROUND_MAX)
+                    .take(ROUND_ENTRIES_MAX)
                     .cloned()
                     .collect()
             });
@@ -77,7 +77,7 @@ impl Publisher {
                 .cancelled
                 .values()
                 .filter(|it| self.names.can_act_for(&it.party))
-                .take(ROUND_MAX)
+                .take(ROUND_ENTRIES_MAX)
                 .cloned()
                 .collect();
             if entries.is_empty() && cancellations.is_empty() {
@@ -124,9 +124,9 @@ impl Publisher {
             self.reconciler.read_events().await?;
         }
         let reads: Vec<_> = entries.iter().map(|entry| self.markers_of(entry)).collect();
-        let mut found: Vec<_> = stream::iter(reads).buffered(READS_MAX).collect().await;
+        let mut found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS_MAX).collect().await;
         let reads: Vec<_> = cancellations.iter().map(|it| self.marker_of(it)).collect();
-        let of_cancellations: Vec<_> = stream::iter(reads).buffered(READS_MAX).collect().await;
+        let of_cancellations: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS_MAX).collect().await;
         let published =
             cancellations.into_iter().zip(&of_cancellations).filter(|(_, new)| new.as_ref().is_ok_and(Vec::is_empty));
         // this also makes the revisions durable before they are sent

@@ -19,13 +19,13 @@ use std::time::Duration;
 use flaws::{Flaw, is_planted};
 use ledger::{AssetType, Party};
 
-use super::funds::{Account, Amounts, Funds, Need};
+use super::funds::{Account, Amounts, FundingNeed, Funds};
 
 use netting::NettingSeeds;
 
 /// The maximum number of settlements, smallest first, that may overtake a reservation holder in one plan. More follow
 /// when those have finished.
-const PASSING_MAX: usize = 1_024;
+const OVERTAKING_MAX: usize = 1_024;
 
 /// The maximum number of earmarks per account, because every funds check sums them. The earliest ranks keep their
 /// earmarks.
@@ -37,8 +37,8 @@ pub(super) type Rank = (u8, u64);
 pub(super) const LAST_RANK: Rank = (u8::MAX, u64::MAX);
 
 #[derive(Debug)]
-struct Waiting {
-    needs: Vec<Need>,
+struct WaitingSettlement {
+    needs: Vec<FundingNeed>,
     /// The value of [`Funds::tick`] when the settlement was enqueued.
     since: u64,
 }
@@ -54,7 +54,7 @@ struct AccountQueue {
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     pub(super) funds: Funds,
-    waiting: BTreeMap<Rank, Waiting>,
+    waiting: BTreeMap<Rank, WaitingSettlement>,
     queues: BTreeMap<Party, BTreeMap<AssetType, AccountQueue>>,
     earmarks: BTreeMap<Account, BTreeMap<Rank, i128>>,
     /// The accounts in which a settlement may have become payable.
@@ -70,7 +70,7 @@ pub(super) struct Queues {
 /// Explains why an account cannot cover a settlement's need.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shortfall {
-    pub(super) need: Need,
+    pub(super) need: FundingNeed,
     pub(super) free: i128,
     /// The earlier settlement that has reserved the funds, if they would otherwise suffice.
     pub(super) behind: Option<Rank>,
@@ -80,13 +80,13 @@ pub(super) struct Shortfall {
 #[derive(Debug, Default)]
 pub(super) struct QueuePlan {
     /// The settlements to attempt. They have left the queues, and their funds are reserved.
-    pub(super) due: Vec<(Rank, Vec<Need>)>,
+    pub(super) due: Vec<(Rank, Vec<FundingNeed>)>,
     /// The settlements that were newly found to have insufficient funds.
     pub(super) lacking: Vec<Rank>,
 }
 
 impl Queues {
-    pub(super) fn insert(&mut self, rank: Rank, needs: Vec<Need>) {
+    pub(super) fn insert(&mut self, rank: Rank, needs: Vec<FundingNeed>) {
         for need in &needs {
             self.funds.watch(need.account);
             self.join(rank, need);
@@ -97,7 +97,7 @@ impl Queues {
         }
         self.unexamined.insert(rank);
         self.seeds.arrivals += 1;
-        self.waiting.insert(rank, Waiting { needs, since: self.funds.tick() });
+        self.waiting.insert(rank, WaitingSettlement { needs, since: self.funds.tick() });
     }
 
     pub(super) fn remove(&mut self, rank: Rank) {
@@ -112,7 +112,7 @@ impl Queues {
         }
     }
 
-    pub(super) fn needs(&self, rank: Rank) -> Option<&[Need]> {
+    pub(super) fn needs(&self, rank: Rank) -> Option<&[FundingNeed]> {
         self.waiting.get(&rank).map(|waiting| waiting.needs.as_slice())
     }
 
@@ -122,7 +122,7 @@ impl Queues {
 
     pub(super) fn shortfalls(&self, rank: Rank) -> Vec<Shortfall> {
         let lacking = self.needs(rank).unwrap_or_default().iter().filter(|need| !self.can_pay(rank, need));
-        let shortfall = |need: &Need| {
+        let shortfall = |need: &FundingNeed| {
             let free = self.funds.free(&need.account).unwrap_or_default();
             let first = self.queue(&need.account).and_then(|queue| queue.by_rank.first().copied());
             let first = first.into_iter().chain(self.first_earmark(&need.account)).min();
@@ -165,7 +165,8 @@ impl Queues {
             && let Some((rank, account, is_passing)) = next.pop_first()
         {
             let needs = self.needs(rank).unwrap_or_default().to_vec();
-            let (paid, lacking): (Vec<Need>, Vec<Need>) = needs.iter().partition(|need| self.can_pay(rank, need));
+            let (paid, lacking): (Vec<FundingNeed>, Vec<FundingNeed>) =
+                needs.iter().partition(|need| self.can_pay(rank, need));
             if !needs.is_empty() && lacking.is_empty() {
                 plan.due.push((rank, self.take(rank)));
             } else {
@@ -178,7 +179,7 @@ impl Queues {
             let Some(queue) = self.queue(&account).filter(|_| !is_passing) else { continue };
             if queue.by_rank.contains(&rank) {
                 let small = queue.by_quantity.range(..=(self.usable(&account, LAST_RANK), LAST_RANK));
-                next.extend(small.take(PASSING_MAX).map(|(_, rank)| (*rank, account, true)));
+                next.extend(small.take(OVERTAKING_MAX).map(|(_, rank)| (*rank, account, true)));
             } else {
                 next.extend(queue.by_rank.range((Excluded(rank), Unbounded)).next().map(|it| (*it, account, false)));
             }
@@ -193,7 +194,8 @@ impl Queues {
     }
 
     fn is_examined(&self, rank: Rank) -> bool {
-        let is_read = |it: &Waiting| it.needs.iter().all(|need| self.funds.is_newer(&need.account.0, it.since));
+        let is_read =
+            |it: &WaitingSettlement| it.needs.iter().all(|need| self.funds.is_newer(&need.account.0, it.since));
         self.waiting.get(&rank).is_some_and(is_read)
     }
 
@@ -226,7 +228,7 @@ impl Queues {
     }
 
     /// Earmarks the funds for which a settlement has waited at the front of a queue.
-    fn earmark(&mut self, rank: Rank, need: &Need) {
+    fn earmark(&mut self, rank: Rank, need: &FundingNeed) {
         let is_first = self.queue(&need.account).is_some_and(|queue| queue.by_rank.first() == Some(&rank));
         if is_first && self.is_lacking(rank) && !is_planted(Flaw::FundedLegNotReserved) {
             let earmarks = self.earmarks.entry(need.account).or_default();
@@ -245,11 +247,11 @@ impl Queues {
         }
     }
 
-    fn can_pay(&self, rank: Rank, need: &Need) -> bool {
+    fn can_pay(&self, rank: Rank, need: &FundingNeed) -> bool {
         need.quantity <= self.usable(&need.account, rank)
     }
 
-    fn take(&mut self, rank: Rank) -> Vec<Need> {
+    fn take(&mut self, rank: Rank) -> Vec<FundingNeed> {
         let needs = self.needs(rank).unwrap_or_default().to_vec();
         for need in &needs {
             self.funds.reserve(*need);
@@ -263,7 +265,11 @@ impl Queues {
         needs
     }
 
-    fn join(&mut self, rank: Rank, Need { account: (party, asset), quantity }: &Need) -> &mut AccountQueue {
+    fn join(
+        &mut self,
+        rank: Rank,
+        FundingNeed { account: (party, asset), quantity }: &FundingNeed,
+    ) -> &mut AccountQueue {
         let queue = self.queues.entry(*party).or_default().entry(*asset).or_default();
         queue.by_rank.insert(rank);
         queue.by_quantity.insert((*quantity, rank));
@@ -272,7 +278,7 @@ impl Queues {
 
     /// Puts a settlement in an account's queue. The first in the queue becomes the reservation holder once its funds
     /// have been read. Funds that were already reserved stay reserved.
-    fn wait_in(&mut self, rank: Rank, need: &Need) {
+    fn wait_in(&mut self, rank: Rank, need: &FundingNeed) {
         let is_read = self.waiting.get(&rank).is_some_and(|it| self.funds.is_newer(&need.account.0, it.since));
         let free = self.unmarked(&need.account, rank);
         let queue = self.join(rank, need);
@@ -281,7 +287,7 @@ impl Queues {
         }
     }
 
-    fn leave(&mut self, rank: Rank, Need { account: (party, asset), quantity }: &Need) {
+    fn leave(&mut self, rank: Rank, FundingNeed { account: (party, asset), quantity }: &FundingNeed) {
         let Some(queues) = self.queues.get_mut(party) else { return };
         let Some(queue) = queues.get_mut(asset) else { return };
         queue.by_rank.remove(&rank);

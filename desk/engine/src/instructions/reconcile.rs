@@ -11,9 +11,9 @@ use ledger::{NoteId, Party, SettlementReference};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::entry::{KeptState, QueuedInstruction};
+use super::entry::{QueuedInstruction, QueuedState};
 use super::offer::is_locked_by;
-use super::state::{BookStore, EXAMINATION_TIMEOUT};
+use super::state::{BookStore, SETTLING_TIMEOUT};
 use super::store::RestoreKind;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{disk_failed, outcome_unknown};
@@ -37,7 +37,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE_EVENTS: usize = 1_024;
 
 /// How often a file checks whether its instructions have stopped making progress.
-const REST_PAUSE: Duration = Duration::from_millis(25);
+const QUIESCENCE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Brings the book up to date with the journal and the ledger.
 #[derive(Debug)]
@@ -235,23 +235,23 @@ impl Reconciler {
 
     /// Waits until none of these instructions is settling or about to get its funds, or until none has settled for some seconds.
     pub(super) async fn until_at_rest(&self, mut numbers: Vec<u64>) {
-        let mut deadline = Instant::now() + EXAMINATION_TIMEOUT;
+        let mut deadline = Instant::now() + SETTLING_TIMEOUT;
         while !numbers.is_empty() && Instant::now() < deadline {
-            drop(timeout(EXAMINATION_TIMEOUT, self.read_events()).await);
+            drop(timeout(SETTLING_TIMEOUT, self.read_events()).await);
             let before = numbers.len();
             let is_moving = self.state.with_book(|book| {
                 numbers.retain(|number| book.entries.contains_key(number));
                 let is_busy = book.is_busy() || self.state.netting.is_pending(&book.queues);
                 let mut states = numbers.iter().filter_map(|number| Some(book.entries.get(number)?.counted.state));
-                states.any(|state| state == KeptState::Settling || (is_busy && state == KeptState::LackingFunds))
+                states.any(|state| state == QueuedState::Settling || (is_busy && state == QueuedState::LackingFunds))
             });
             if !is_moving {
                 return;
             }
             if numbers.len() < before {
-                deadline = Instant::now() + EXAMINATION_TIMEOUT;
+                deadline = Instant::now() + SETTLING_TIMEOUT;
             }
-            sleep(REST_PAUSE).await;
+            sleep(QUIESCENCE_POLL_INTERVAL).await;
         }
     }
 

@@ -9,13 +9,13 @@ use super::entry::{InstructionDetails, QueuedInstruction};
 use crate::base::error::{EngineError, parsed};
 use crate::history::assets::Assets;
 use crate::history::names::Names;
-use crate::history::references::References;
+use crate::history::references::ReferenceResolver;
 use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::control::Approval;
 use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
 use crate::model::reference_forms::forms;
-use crate::model::request::{Amendment, KeptAction, KeptRequest, QUANTITY_MAX};
+use crate::model::request::{Amendment, QUANTITY_MAX, QueuedAction, QueuedRequest};
 use crate::settle::daily_totals::Delivery;
 use crate::settle::gate::SettlementGate;
 use crate::settle::settings::amount_from_zero;
@@ -23,10 +23,10 @@ use crate::settle::settler::Settler;
 use crate::settle::swap::swap_signers;
 
 /// The number of days after its settlement date for which an instruction is retried by default.
-const DAYS_TRIED: u32 = 30;
+const DEFAULT_RETRY_DAYS: u32 = 30;
 /// How many days ahead a date may be. A later date is assumed to be a typing error.
 const DAYS_AHEAD_MAX: u32 = 3_660;
-pub(super) const USUAL_PRIORITY: u8 = 5;
+pub(super) const DEFAULT_PRIORITY: u8 = 5;
 
 /// Parses and validates requests to queue or amend an instruction.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct RequestParser {
     pub(super) names: Arc<Names>,
     pub(super) assets: Arc<Assets>,
     pub(super) settler: Arc<Settler>,
-    pub(super) references: References,
+    pub(super) references: ReferenceResolver,
 }
 
 impl RequestParser {
@@ -43,7 +43,7 @@ impl RequestParser {
     pub(super) async fn read_request(
         &self,
         caller: &dyn Caller,
-        request: &KeptRequest,
+        request: &QueuedRequest,
         is_trial: bool,
     ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
         let (action, party) = (request.action, self.names.party("party", &request.party)?);
@@ -51,16 +51,16 @@ impl RequestParser {
         self.names.signer(&party)?;
         let counterparty = match (&request.counterparty, action) {
             (Some(text), _) => self.names.party("counterparty", text)?,
-            (None, KeptAction::Issue) => party,
+            (None, QueuedAction::Issue) => party,
             (None, _) => return Err(Problem::bad_request("counterparty", "is missing").into()),
         };
         let reference = self.references.own(party, &forms("reference", &request.reference)?).await?;
-        if action == KeptAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
+        if action == QueuedAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
             let why = format!("must be at most {TRADE_REFERENCE_BYTES_MAX} bytes for a queued trade");
             return Err(Problem::bad_request("reference", why).into());
         }
         let counterparty_reference = match (&request.counterparty_reference, action) {
-            (theirs, KeptAction::Swap) => {
+            (theirs, QueuedAction::Swap) => {
                 swap_signers(&self.names, caller, [party, counterparty])?;
                 let theirs = forms("counterparty_reference", theirs.as_ref().unwrap_or(&request.reference))?;
                 Some(self.references.own(counterparty, &theirs).await?)
@@ -79,10 +79,10 @@ impl RequestParser {
             common_reference: None,
             date: None,
             last_day: None,
-            priority: USUAL_PRIORITY,
+            priority: DEFAULT_PRIORITY,
             tolerance: None,
         };
-        let KeptRequest { receive, common_reference, tolerance, settlement_date, last_day, priority, .. } =
+        let QueuedRequest { receive, common_reference, tolerance, settlement_date, last_day, priority, .. } =
             request.clone();
         let rest = Amendment {
             receive,
@@ -105,7 +105,7 @@ impl RequestParser {
         let party = details.party();
         if let Some(text) = &amendment.counterparty {
             let other = self.names.party("counterparty", text)?;
-            if details.action == KeptAction::Swap && other != details.counterparty() {
+            if details.action == QueuedAction::Swap && other != details.counterparty() {
                 return Err(Problem::bad_request(
                     "counterparty",
                     "cannot be changed for a swap: cancel the swap and queue a new one",
@@ -173,7 +173,7 @@ impl RequestParser {
     fn check_form(&self, details: &InstructionDetails) -> Result<(), Problem> {
         let InstructionDetails { action, deliver, receive, date, last_day, priority, .. } = *details;
         let (is_issue, has_two_legs) =
-            (action == KeptAction::Issue, matches!(action, KeptAction::Trade | KeptAction::Swap));
+            (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
         let is_local = receive.filter(|receive| self.names.is_own(&receive.payer));
         let cannot_swap = is_local.is_some_and(|receive| !self.settler.can_swap([deliver.asset, receive.asset]));
         let faults = [
@@ -191,7 +191,7 @@ impl RequestParser {
             (!has_two_legs && receive.is_some(), "receive", "is only valid for `trade` and `swap`"),
             (receive.is_some_and(|it| it.asset == deliver.asset), "receive", "is the same asset as `deliver`"),
             (
-                action != KeptAction::Trade && details.common_reference.is_some(),
+                action != QueuedAction::Trade && details.common_reference.is_some(),
                 "common_reference",
                 "is only valid for `trade`",
             ),
@@ -238,7 +238,7 @@ impl RequestParser {
             ));
         }
         let first_day = rules.days.on_or_after(details.date.unwrap_or(today).max(today));
-        entry.last_day = details.last_day.unwrap_or(first_day.plus(DAYS_TRIED));
+        entry.last_day = details.last_day.unwrap_or(first_day.plus(DEFAULT_RETRY_DAYS));
         if entry.last_day < first_day {
             return Err(Problem::bad_request(
                 "last_day",

@@ -24,10 +24,10 @@ const BUSY_PAUSE: Duration = Duration::from_millis(25);
 /// transfer without a reference produces no event.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between sweeps, per tracked party.
-const SWEEP_PER_PARTY: Duration = Duration::from_millis(20);
+const SWEEP_INTERVAL_PER_PARTY: Duration = Duration::from_millis(20);
 /// How long events are still read after the last instruction has ended, because restarting requires rereading all open
 /// proposals.
-const LINGER: Duration = Duration::from_secs(60);
+const IDLE_LINGER: Duration = Duration::from_secs(60);
 
 /// Starts the attempts that are due.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Scheduler {
     async fn schedule_while_open(self: &Arc<Self>, key_changes_read: &mut u64) -> Result<(), Problem> {
         let mut reached = self.follower.watch_reached();
         let (mut swept_at, mut swept_batch, mut open_at) = (Instant::now(), 0, Instant::now());
-        while open_at.elapsed() < LINGER {
+        while open_at.elapsed() < IDLE_LINGER {
             let batch = *reached.borrow_and_update();
             let key_changes = *self.executor.names.watch_key_changes().borrow();
             let have_keys_changed = key_changes != *key_changes_read;
@@ -83,7 +83,8 @@ impl Scheduler {
             self.reconciler.read_events().await?;
             let (attempts, reads, has_more) = self.state.with_book(|book| {
                 let funds = &mut book.queues.funds;
-                let interval = SWEEP_INTERVAL.max(SWEEP_PER_PARTY * u32::try_from(funds.len()).unwrap_or(u32::MAX));
+                let interval =
+                    SWEEP_INTERVAL.max(SWEEP_INTERVAL_PER_PARTY * u32::try_from(funds.len()).unwrap_or(u32::MAX));
                 if batch != swept_batch && swept_at.elapsed() >= interval && !is_planted(Flaw::ArrivalUnnoticed) {
                     funds.suspect_all();
                     (swept_at, swept_batch) = (Instant::now(), batch);

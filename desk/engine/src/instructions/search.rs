@@ -8,37 +8,37 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::entry::{KeptState, QueuedInstruction};
+use super::entry::{QueuedInstruction, QueuedState};
 use super::exceptions::Auditor;
 use super::publisher::Publisher;
 use super::state::BookStore;
 use super::store::StoreScan;
-use super::sums::Sum;
-use super::view::{InstructionSnapshot, KeptView, Renderer};
+use super::sums::InstructionTotal;
+use super::view::{InstructionSnapshot, QueuedView, Renderer};
 use crate::base::error::parsed;
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
-use crate::history::journal::{ReferencePart, SoughtAmount};
+use crate::history::journal::{AmountFilter, ReferencePart};
 use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
 use crate::model::reference_forms::forms;
-use crate::model::request::KeptName;
-use crate::model::visibility::Sight;
+use crate::model::request::QueuedName;
+use crate::model::visibility::Visibility;
 use crate::settle::control_log::ControlLog;
 
 /// The maximum number of stored instructions scanned for one page. The scan then stops even if it found nothing.
-const EXAMINED_MAX: usize = 10_000;
-const USUAL_LIMIT: usize = 100;
+const SCANNED_ENTRIES_MAX: usize = 10_000;
+const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
 /// Filters for queued instructions. Results match all given filters and are sorted newest first.
 #[derive(Debug, Clone, Default, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct KeptSearch {
+pub struct QueuedSearch {
     /// Filter by state.
     #[param(inline)]
-    pub state: Option<KeptState>,
+    pub state: Option<QueuedState>,
     /// Filter by party.
     pub party: Option<String>,
     /// Filter by a case-insensitive substring of a reference.
@@ -72,9 +72,9 @@ pub struct KeptSearch {
 /// A page of queued instructions.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptInstructions)]
-pub struct KeptPage {
+pub struct QueuedPage {
     /// The matching instructions, newest first.
-    pub instructions: Vec<KeptView>,
+    pub instructions: Vec<QueuedView>,
     /// The `before` value for the next page, if there is one. An empty page is not necessarily the last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
@@ -98,7 +98,7 @@ pub struct DaySums {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct StateSum {
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
-    pub state: KeptState,
+    pub state: QueuedState,
     /// The number of instructions.
     pub instructions: u64,
     /// The number of these instructions that are matched trades.
@@ -109,10 +109,10 @@ pub struct StateSum {
 
 /// A parsed search, with names resolved to ledger parties and assets.
 struct InstructionFilter<'a> {
-    sight: &'a Sight,
+    sight: &'a Visibility,
     party: Option<Party>,
     text: Option<ReferencePart>,
-    amount: Option<SoughtAmount>,
+    amount: Option<AmountFilter>,
     asset: Option<AssetType>,
     days: [Option<SettlementDate>; 2],
     file: Option<u64>,
@@ -134,13 +134,13 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    pub(super) async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
+    pub(super) async fn get(&self, sight: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
         self.view(sight, self.number_of(sight, name).await?).await
     }
 
-    pub(super) async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
+    pub(super) async fn list(&self, sight: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
         let (filter, before) = (self.filter(sight, search)?, search.before.unwrap_or(u64::MAX));
-        let limit = Some(search.limit.unwrap_or(USUAL_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
+        let limit = Some(search.limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
         let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("must be from 1 to {LIMIT_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
         if let Some(state) = search.state.filter(|state| !state.is_final()) {
@@ -152,10 +152,10 @@ impl Queries {
             });
         } else {
             let scan =
-                search.file.map(StoreScan::OfFile).or(search.state.map(StoreScan::Ended)).unwrap_or(StoreScan::All);
+                search.file.map(StoreScan::FromFile).or(search.state.map(StoreScan::Ended)).unwrap_or(StoreScan::All);
             let scan = if search.exception == Some(true) { StoreScan::Exceptions } else { scan };
             let (mut examined, mut before) = (0, before);
-            while numbers.len() <= limit && examined < EXAMINED_MAX {
+            while numbers.len() <= limit && examined < SCANNED_ENTRIES_MAX {
                 let page = self.state.store.scan(scan, before, LIMIT_MAX).await?;
                 let is_found = |it: &&QueuedInstruction| {
                     search.state.is_none_or(|state| state == it.state) && self.finds(&filter, it)
@@ -173,23 +173,23 @@ impl Queries {
         if let Some(amount) = &filter.amount {
             numbers = self.with_amount(numbers, amount).await?;
         }
-        Ok(KeptPage { instructions: self.views(sight, numbers).await?, next })
+        Ok(QueuedPage { instructions: self.views(sight, numbers).await?, next })
     }
 
-    pub(super) async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+    pub(super) async fn sums(&self, sight: &Visibility) -> Result<DaySums, Problem> {
         // If the ledger is unreachable, its last known date is used.
         drop(self.calendar.refresh().await);
         let (date, (by_state, netted)) =
             self.state.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
         let mut states = Vec::new();
-        for state in KeptState::ALL {
-            states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&Sum::default())).await?);
+        for state in QueuedState::ALL {
+            states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&InstructionTotal::default())).await?);
         }
-        let netted = self.state_sum(KeptState::Settled, &netted).await?;
+        let netted = self.state_sum(QueuedState::Settled, &netted).await?;
         Ok(DaySums { date, time_zone: self.calendar.zone().to_string(), states, netted })
     }
 
-    pub(super) async fn number_of(&self, sight: &Sight, name: &KeptName) -> Result<u64, Problem> {
+    pub(super) async fn number_of(&self, sight: &Visibility, name: &QueuedName) -> Result<u64, Problem> {
         let party = name.party.as_deref().map(|party| self.names.party("party", party)).transpose()?;
         let mut users = Vec::new();
         for form in forms("reference", &name.reference)?.all() {
@@ -209,13 +209,13 @@ impl Queries {
         }
     }
 
-    pub(super) async fn view(&self, sight: &Sight, number: u64) -> Result<KeptView, Problem> {
+    pub(super) async fn view(&self, sight: &Visibility, number: u64) -> Result<QueuedView, Problem> {
         Ok(self.views(sight, vec![number]).await?.pop().expect("each number has a view"))
     }
 
     /// Builds the views that acknowledge a request. Each stop in them either applies at all desks, or is marked as
     /// local only.
-    pub(super) async fn acknowledge(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
+    pub(super) async fn acknowledge(&self, sight: &Visibility, numbers: Vec<u64>) -> Result<Vec<QueuedView>, Problem> {
         let views = self.views(sight, numbers.clone()).await?;
         let bound: Vec<NoteId> = views.iter().flat_map(|view| &view.bound).copied().collect();
         if bound.is_empty() {
@@ -232,7 +232,7 @@ impl Queries {
 
     /// Builds the views of these instructions. Syncs the store first, so that no view shows state that a crash could
     /// undo.
-    pub(super) async fn views(&self, sight: &Sight, numbers: Vec<u64>) -> Result<Vec<KeptView>, Problem> {
+    pub(super) async fn views(&self, sight: &Visibility, numbers: Vec<u64>) -> Result<Vec<QueuedView>, Problem> {
         let open: Vec<_> =
             self.state.with_book(|book| numbers.iter().map(|number| InstructionSnapshot::of(book, *number)).collect());
         self.state.store.sync().await?;
@@ -247,7 +247,7 @@ impl Queries {
         Ok(views)
     }
 
-    fn filter<'a>(&self, sight: &'a Sight, search: &KeptSearch) -> Result<InstructionFilter<'a>, Problem> {
+    fn filter<'a>(&self, sight: &'a Visibility, search: &QueuedSearch) -> Result<InstructionFilter<'a>, Problem> {
         let day = |field, text: &Option<String>| text.as_deref().map(|text| parsed(field, text)).transpose();
         let asset = search.asset.as_deref().map(|text| self.names.asset("asset", text)).transpose()?;
         Ok(InstructionFilter {
@@ -257,7 +257,7 @@ impl Queries {
             amount: search
                 .amount
                 .as_deref()
-                .map(|it| SoughtAmount::read(&self.names, "amount", it, asset))
+                .map(|it| AmountFilter::read(&self.names, "amount", it, asset))
                 .transpose()?,
             asset,
             days: [day("from", &search.from)?, day("to", &search.to)?],
@@ -289,7 +289,7 @@ impl Queries {
     }
 
     /// Keeps only the instructions that match the amount exactly, given each asset's decimals.
-    async fn with_amount(&self, numbers: Vec<u64>, amount: &SoughtAmount) -> Result<Vec<u64>, Problem> {
+    async fn with_amount(&self, numbers: Vec<u64>, amount: &AmountFilter) -> Result<Vec<u64>, Problem> {
         let mut found = Vec::new();
         for number in numbers {
             for leg in self.state.entry(number).await?.details.legs().iter().filter(|leg| amount.may_be(leg)) {
@@ -301,7 +301,7 @@ impl Queries {
         Ok(found)
     }
 
-    async fn state_sum(&self, state: KeptState, sum: &Sum) -> Result<StateSum, Problem> {
+    async fn state_sum(&self, state: QueuedState, sum: &InstructionTotal) -> Result<StateSum, Problem> {
         let mut amounts = Vec::new();
         for (asset, quantity) in &sum.amounts {
             amounts.push(self.assets.amount_text(asset, quantity).await?);

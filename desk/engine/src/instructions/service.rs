@@ -7,7 +7,7 @@ use ledger::{AssetType, LogTime, Quantity};
 use proto::Problem;
 use tokio::time::sleep;
 
-use super::changes::{Changes, FileMark};
+use super::changes::{ChangeProcessor, SourceFile};
 use super::exceptions::Auditor;
 use super::file_instructions::{FileApproval, FileChanges, FileInstructions};
 use super::intake::Intake;
@@ -15,9 +15,9 @@ use super::netting::Netter;
 use super::publisher::Publisher;
 use super::reconcile::Reconciler;
 use super::scheduler::Scheduler;
-use super::search::{DaySums, KeptPage, KeptSearch, Queries};
+use super::search::{DaySums, Queries, QueuedPage, QueuedSearch};
 use super::state::{BookStore, RETRY_PAUSE};
-use super::view::{KeptPreview, KeptView};
+use super::view::{QueuedPreview, QueuedView};
 use crate::base::error::{DeskFault, EngineError};
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
@@ -26,15 +26,15 @@ use crate::history::names::Names;
 use crate::model::calendar::{DeskTimeZone, SettlementDate};
 use crate::model::caller::Caller;
 use crate::model::control::HoldLevel;
-use crate::model::request::{KeptChange, KeptName, KeptRequest};
-use crate::model::visibility::Sight;
+use crate::model::request::{QueuedChange, QueuedName, QueuedRequest};
+use crate::model::visibility::Visibility;
 use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
 use crate::settle::settings::DaySettings;
 
 /// Queues instructions and settles them when possible. A facade that delegates to its components.
 #[derive(Debug)]
-pub struct Day {
+pub struct InstructionService {
     pub(super) calendar: Arc<Calendar>,
     pub(super) controls: Arc<ControlLog>,
     pub(super) gate: Arc<SettlementGate>,
@@ -47,13 +47,13 @@ pub struct Day {
     pub(super) auditor: Arc<Auditor>,
     pub(super) queries: Arc<Queries>,
     pub(super) intake: Arc<Intake>,
-    pub(super) changes: Arc<Changes>,
+    pub(super) changes: Arc<ChangeProcessor>,
     pub(super) files: Arc<FileChanges>,
     pub(super) netter: Arc<Netter>,
     pub(super) scheduler: Arc<Scheduler>,
 }
 
-impl Day {
+impl InstructionService {
     /// The desk's time zone.
     pub fn time_zone(&self) -> DeskTimeZone {
         self.calendar.zone()
@@ -84,7 +84,7 @@ impl Day {
     }
 
     /// Returns the settings that are visible to the caller.
-    pub async fn settings(&self, sight: &Sight) -> Result<DaySettings, Problem> {
+    pub async fn settings(&self, sight: &Visibility) -> Result<DaySettings, Problem> {
         self.gate.rules().shown(sight, &self.names, &self.assets).await
     }
 
@@ -96,7 +96,7 @@ impl Day {
     pub async fn change_settings(&self, change: &DaySettings, is_trial: bool) -> Result<DaySettings, Problem> {
         let _guard = self.intake.last_number.lock().await;
         let rules = self.gate.rules().changed(change, &self.names, &self.assets).await?;
-        let shown = rules.shown(&Sight::ALL, &self.names, &self.assets).await?;
+        let shown = rules.shown(&Visibility::ALL, &self.names, &self.assets).await?;
         if !is_trial {
             // Update the in-memory rules before awaiting the write, because the write continues even if the caller
             // disconnects.
@@ -121,7 +121,7 @@ impl Day {
     /// # Errors
     /// Fails if the instruction is invalid or not permitted, or its reference is used for something else. Resubmitting
     /// the same instruction is not an error.
-    pub async fn keep(&self, caller: &Arc<dyn Caller>, request: KeptRequest) -> Result<KeptView, EngineError> {
+    pub async fn keep(&self, caller: &Arc<dyn Caller>, request: QueuedRequest) -> Result<QueuedView, EngineError> {
         self.intake.keep(caller, request).await
     }
 
@@ -129,20 +129,20 @@ impl Day {
     pub async fn keep_all(
         &self,
         caller: &Arc<dyn Caller>,
-        requests: Vec<KeptRequest>,
-    ) -> Vec<Result<KeptView, EngineError>> {
+        requests: Vec<QueuedRequest>,
+    ) -> Vec<Result<QueuedView, EngineError>> {
         self.intake.keep_all(caller, requests).await
     }
 
     /// Describes what [`Self::enqueue`] would do, without changing anything.
-    pub async fn preview(&self, caller: &dyn Caller, request: &KeptRequest) -> Result<KeptPreview, EngineError> {
+    pub async fn preview(&self, caller: &dyn Caller, request: &QueuedRequest) -> Result<QueuedPreview, EngineError> {
         self.intake.preview(caller, request).await
     }
 
     pub(crate) async fn admit_all(
         &self,
         caller: &dyn Caller,
-        requests: &[KeptRequest],
+        requests: &[QueuedRequest],
     ) -> Vec<Result<u64, EngineError>> {
         self.intake.admit_all(caller, requests).await
     }
@@ -155,9 +155,9 @@ impl Day {
     pub async fn change(
         &self,
         caller: &Arc<dyn Caller>,
-        name: KeptName,
-        change: KeptChange,
-    ) -> Result<KeptView, EngineError> {
+        name: QueuedName,
+        change: QueuedChange,
+    ) -> Result<QueuedView, EngineError> {
         self.changes.change(caller, name, change).await
     }
 
@@ -167,8 +167,8 @@ impl Day {
         &self,
         caller: &Arc<dyn Caller>,
         number: u64,
-        change: &KeptChange,
-        file: FileMark,
+        change: &QueuedChange,
+        file: SourceFile,
         is_trial: bool,
     ) -> Result<(), EngineError> {
         self.changes.change_by_file(caller, number, change, file, is_trial).await
@@ -178,9 +178,9 @@ impl Day {
     pub async fn preview_change(
         &self,
         caller: &dyn Caller,
-        name: &KeptName,
-        change: &KeptChange,
-    ) -> Result<KeptPreview, EngineError> {
+        name: &QueuedName,
+        change: &QueuedChange,
+    ) -> Result<QueuedPreview, EngineError> {
         self.changes.preview_change(caller, name, change).await
     }
 
@@ -194,27 +194,27 @@ impl Day {
     ///
     /// # Errors
     /// Fails if there is no such instruction, several parties use the reference, or the store fails.
-    pub async fn get(&self, sight: &Sight, name: &KeptName) -> Result<KeptView, Problem> {
+    pub async fn get(&self, sight: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
         self.queries.get(sight, name).await
     }
 
     /// Returns one page of queued instructions.
-    pub async fn list(&self, sight: &Sight, search: &KeptSearch) -> Result<KeptPage, Problem> {
+    pub async fn list(&self, sight: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
         self.queries.list(sight, search).await
     }
 
     /// The sums of the open instructions, and of those that have ended today.
-    pub async fn sums(&self, sight: &Sight) -> Result<DaySums, Problem> {
+    pub async fn sums(&self, sight: &Visibility) -> Result<DaySums, Problem> {
         self.queries.sums(sight).await
     }
 
     /// Returns the instructions of a file that are visible to the caller.
-    pub async fn of_file(&self, sight: &Sight, file: u64) -> Result<FileInstructions, Problem> {
+    pub async fn of_file(&self, sight: &Visibility, file: u64) -> Result<FileInstructions, Problem> {
         self.files.of_file(sight, file).await
     }
 
     /// Returns the number of instructions awaiting approval, by file id.
-    pub fn files_awaiting_approval(&self, sight: &Sight) -> BTreeMap<u64, u64> {
+    pub fn files_awaiting_approval(&self, sight: &Visibility) -> BTreeMap<u64, u64> {
         self.files.files_awaiting_approval(sight)
     }
 
@@ -228,7 +228,7 @@ impl Day {
     }
 
     /// Records that a caller was shown these instructions, so that it can approve them without naming their versions.
-    pub fn note_seen(&self, caller: &dyn Caller, views: &[KeptView]) {
+    pub fn note_seen(&self, caller: &dyn Caller, views: &[QueuedView]) {
         self.state
             .with_book(|book| views.iter().for_each(|view| book.note_seen(caller.name(), view.number, view.version)));
     }

@@ -10,7 +10,7 @@ use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
 use crate::settle::settings::DayRules;
 
-const FILE: &str = "settings.copy";
+const FILE_NAME: &str = "settings.copy";
 
 /// The file with the copy of the settings. Its single line holds the encoded settings and their hash, in hexadecimal.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub(super) struct SettingsCopy {
 
 impl SettingsCopy {
     pub(super) fn new(disk: &Arc<dyn DeskDisk>, directory: &Path) -> Self {
-        Self { disk: Arc::clone(disk), path: directory.join(FILE) }
+        Self { disk: Arc::clone(disk), path: directory.join(FILE_NAME) }
     }
 
     /// Writes the encoded settings to the copy. Blocks on disk I/O.

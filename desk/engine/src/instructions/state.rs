@@ -8,14 +8,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::book::{Book, OpenEntry};
-use super::entry::{KeptState, QueuedInstruction};
+use super::entry::{QueuedInstruction, QueuedState};
 use super::netting_state::NettingState;
 use super::store::InstructionStore;
 use crate::base::error::disk_failed;
 use crate::history::calendar::Calendar;
 
 /// How long a response waits for an instruction that is settling.
-pub(super) const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SETTLING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause after a node or the journal has failed.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -74,9 +74,9 @@ impl BookStore {
     pub(super) async fn until_examined(&self, numbers: Vec<u64>) {
         let examined = async {
             for number in numbers {
-                self.until(number, |open| open.counted.state != KeptState::Settling).await;
+                self.until(number, |open| open.counted.state != QueuedState::Settling).await;
             }
         };
-        drop(timeout(EXAMINATION_TIMEOUT, Box::pin(examined)).await);
+        drop(timeout(SETTLING_TIMEOUT, Box::pin(examined)).await);
     }
 }

@@ -14,7 +14,7 @@ use rusqlite::types::FromSqlError;
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 use tokio::sync::watch;
 
-use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::settings_copy::SettingsCopy;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};
@@ -23,16 +23,16 @@ use crate::settle::gate::Cancellation;
 use crate::settle::settings::DayRules;
 
 /// The instruction database's file name in the data directory.
-pub(crate) const FILE: &str = "instructions.sqlite";
+pub(crate) const FILE_NAME: &str = "instructions.sqlite";
 const SCHEMA: Schema = Schema {
     name: "instructions",
-    migrations: &[TABLES_1, TABLES_2],
+    migrations: &[SCHEMA_V1, SCHEMA_V2],
     explain: |fault| format!("{fault}. If it is corrupt, restore it from a backup"),
 };
 /// Makes the next start put all open instructions on hold.
 pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
 
-const TABLES_1: &str = "
+const SCHEMA_V1: &str = "
     -- `ended` is the time at which it became final
     CREATE TABLE instructions (number INTEGER PRIMARY KEY, state TEXT NOT NULL, ended INTEGER, file INTEGER, entry BLOB NOT NULL);
     CREATE INDEX instructions_by_end ON instructions (ended);
@@ -45,7 +45,7 @@ const TABLES_1: &str = "
 ";
 
 /// In format 2, an entry ends with its controls. Open entries of format 1 get them when they are loaded.
-const TABLES_2: &str = "
+const SCHEMA_V2: &str = "
     ALTER TABLE instructions ADD COLUMN is_exception INTEGER NOT NULL DEFAULT 0;
     CREATE INDEX exceptions ON instructions (is_exception) WHERE is_exception = 1;
     -- `is_pending` is 1 until the ledger is known to have the cancellation
@@ -69,7 +69,7 @@ pub(super) enum RestoreKind {
 
 /// The state that a desk reads from the instruction store at startup.
 #[derive(Debug)]
-pub(super) struct StoredDay {
+pub(super) struct StoredInstructions {
     pub(super) rules: DayRules,
     pub(super) doubt: Option<RestoreKind>,
     pub(super) last_number: u64,
@@ -80,8 +80,8 @@ pub(super) struct StoredDay {
 pub(super) enum StoreScan {
     All,
     Open,
-    Ended(KeptState),
-    OfFile(u64),
+    Ended(QueuedState),
+    FromFile(u64),
     Exceptions,
 }
 
@@ -100,8 +100,8 @@ impl InstructionStore {
         disk: &Arc<dyn DeskDisk>,
         folder: &Path,
         is_journal_new: bool,
-    ) -> Result<(Self, StoredDay), DeskFault> {
-        let path = folder.join(FILE);
+    ) -> Result<(Self, StoredInstructions), DeskFault> {
+        let path = folder.join(FILE_NAME);
         let (database, (settings, doubt, last_number)) =
             Database::open(&**disk, &path, &SCHEMA, |connection, format| {
                 if format > 0 && is_journal_new {
@@ -119,7 +119,9 @@ impl InstructionStore {
         let settings_copy = SettingsCopy::new(disk, folder);
         let rules = settings_copy.reconcile(stored.clone())?;
         if let Some(rules) = rules.as_ref().filter(|_| rules != stored) {
-            tracing::warn!("the settings in {FILE} were missing or outdated, and have been restored from their copy");
+            tracing::warn!(
+                "the settings in {FILE_NAME} were missing or outdated, and have been restored from their copy"
+            );
             database
                 .run_blocking(|it| write_settings(it, &rules.encode()))
                 .map_err(|fault| DeskFault::file(&path, fault))?;
@@ -128,7 +130,7 @@ impl InstructionStore {
             Self { database, settings_copy, path, unwritten: Arc::default(), failure: watch::Sender::default() };
         Ok((
             store,
-            StoredDay { rules: rules.unwrap_or_default(), doubt, last_number: last_number.unsigned_abs() },
+            StoredInstructions { rules: rules.unwrap_or_default(), doubt, last_number: last_number.unsigned_abs() },
         ))
     }
 
@@ -264,7 +266,7 @@ impl InstructionStore {
             StoreScan::All => String::new(),
             StoreScan::Open => "AND ended IS NULL".to_owned(),
             StoreScan::Ended(state) => format!("AND ended IS NOT NULL AND state = '{}'", state.name()),
-            StoreScan::OfFile(file) => format!("AND file = {}", file.cast_signed()),
+            StoreScan::FromFile(file) => format!("AND file = {}", file.cast_signed()),
         };
         let query = format!("SELECT entry FROM instructions WHERE number < ? {condition} ORDER BY number DESC");
         self.run(move |it| it.prepare(&query)?.query_map([integer(before)], entry_in)?.take(limit).collect()).await

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use ledger::Party;
 
-use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::funds::Amounts;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 /// A count of instructions, and the total amounts that their parties deliver.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sum {
+pub(super) struct InstructionTotal {
     pub(super) count: i64,
     /// How many of the instructions are matched trades.
     pub(super) matched: i64,
     pub(super) amounts: Amounts,
 }
 
-impl Sum {
+impl InstructionTotal {
     pub(super) fn add(&mut self, other: &Self, sign: i8) {
         self.count += other.count * i64::from(sign);
         self.matched += other.matched * i64::from(sign);
@@ -31,16 +31,16 @@ impl Sum {
 
 /// One instruction's contribution to the totals.
 #[derive(Debug, Clone)]
-pub(super) struct Summand {
+pub(super) struct TotalsContribution {
     /// The instruction's party and, for a swap, the counterparty.
     parties: Vec<Party>,
-    pub(super) state: KeptState,
+    pub(super) state: QueuedState,
     is_netted: bool,
-    sum: Sum,
+    sum: InstructionTotal,
 }
 
-impl Summand {
-    pub(super) fn of(entry: &QueuedInstruction, state: KeptState) -> Self {
+impl TotalsContribution {
+    pub(super) fn of(entry: &QueuedInstruction, state: QueuedState) -> Self {
         let (parties, mut amounts) = (entry.details.signers(), Amounts::new());
         let (legs, is_netted) = match &entry.end {
             Some((InstructionEnd::Settled { legs, is_netted, .. }, _)) => (legs.clone(), *is_netted),
@@ -49,23 +49,23 @@ impl Summand {
         for leg in legs.iter().filter(|leg| parties.contains(&leg.payer)) {
             *amounts.entry(leg.asset).or_default() += leg.quantity.minor_units();
         }
-        let is_matched = entry.partner.is_some() || (state == KeptState::Settled && entry.side().is_some());
-        Self { parties, state, is_netted, sum: Sum { count: 1, matched: i64::from(is_matched), amounts } }
+        let is_matched = entry.partner.is_some() || (state == QueuedState::Settled && entry.side().is_some());
+        Self { parties, state, is_netted, sum: InstructionTotal { count: 1, matched: i64::from(is_matched), amounts } }
     }
 }
 
 /// Instruction totals, keyed by the parties that may see them, the state, and whether they were netted.
 #[derive(Debug, Default)]
-pub(super) struct Sums(BTreeMap<(Vec<Party>, KeptState, bool), Sum>);
+pub(super) struct InstructionTotals(BTreeMap<(Vec<Party>, QueuedState, bool), InstructionTotal>);
 
-impl Sums {
-    pub(super) fn add(&mut self, summand: &Summand, sign: i8) {
+impl InstructionTotals {
+    pub(super) fn add(&mut self, summand: &TotalsContribution, sign: i8) {
         let key = (summand.parties.clone(), summand.state, summand.is_netted);
         self.0.entry(key).or_default().add(&summand.sum, sign);
     }
 
     pub(super) fn add_ended(&mut self, entry: &QueuedInstruction) {
-        self.add(&Summand::of(entry, entry.state), 1);
+        self.add(&TotalsContribution::of(entry, entry.state), 1);
     }
 
     /// Removes the totals of ended instructions, at the start of a new day.
@@ -74,8 +74,8 @@ impl Sums {
     }
 
     /// Returns the totals that the caller may see: by state, and for netted instructions.
-    pub(super) fn seen_by(&self, sight: &Sight) -> (BTreeMap<KeptState, Sum>, Sum) {
-        let (mut by_state, mut netted) = (BTreeMap::<_, Sum>::new(), Sum::default());
+    pub(super) fn seen_by(&self, sight: &Visibility) -> (BTreeMap<QueuedState, InstructionTotal>, InstructionTotal) {
+        let (mut by_state, mut netted) = (BTreeMap::<_, InstructionTotal>::new(), InstructionTotal::default());
         for ((parties, state, is_netted), sum) in &self.0 {
             if parties.iter().any(|party| sight.includes(party)) {
                 by_state.entry(*state).or_default().add(sum, 1);

@@ -8,10 +8,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::book::Book;
-use super::entry::{InstructionEnd, KeptState, QueuedInstruction};
+use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::hold::HoldReason;
 use super::matching::{Side, SideField};
-use super::publisher::UNSHARED;
+use super::publisher::LOCAL_ONLY_NOTICE;
 use super::queues::Shortfall;
 use super::reconcile::Reconciler;
 use super::steps::HistoryStep;
@@ -21,13 +21,13 @@ use crate::history::calendar::Calendar;
 use crate::history::names::Names;
 use crate::history::view::Presenter;
 use crate::model::calendar::SettlementDate;
-use crate::model::control::{Approval, Stop};
+use crate::model::control::{Approval, StopReason};
 use crate::model::record::time_text;
-use crate::model::request::KeptAction;
-use crate::model::visibility::Sight;
+use crate::model::request::QueuedAction;
+use crate::model::visibility::Visibility;
 use crate::settle::gate::SettlementGate;
 
-pub(super) const OTHER_TERMS: &str = "its reference has different terms at another desk, or was amended after this \
+pub(super) const OTHER_TERMS_MESSAGE: &str = "its reference has different terms at another desk, or was amended after this \
     desk's data was copied. Amend the instruction to match the other desk, or cancel it here, which cancels it at \
     all desks";
 
@@ -35,15 +35,15 @@ pub(super) const OTHER_TERMS: &str = "its reference has different terms at anoth
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptInstruction)]
 #[expect(missing_docs, reason = "the undocumented fields mirror the request")]
-pub struct KeptView {
+pub struct QueuedView {
     pub reference: String,
     pub party: String,
-    pub state: KeptState,
+    pub state: QueuedState,
     /// Why the instruction is in this state.
     pub reason: String,
     /// A one-sentence summary of the instruction.
     pub understood: String,
-    pub action: KeptAction,
+    pub action: QueuedAction,
     pub counterparty: String,
     pub deliver: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,7 +72,7 @@ pub struct KeptView {
     #[schema(required = false)]
     pub near_matches: Vec<NearMatch>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub settlement: Option<KeptSettlement>,
+    pub settlement: Option<QueuedSettlement>,
     /// True until the latest hold, release, approval, amendment or cancellation is recorded on the ledger, where other
     /// desks can see it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -84,7 +84,7 @@ pub struct KeptView {
     /// Starts at 1 and increases by 1 with each amendment.
     pub version: u32,
     /// The audit trail, oldest first.
-    pub history: Vec<KeptStep>,
+    pub history: Vec<QueuedStep>,
     /// The id of the file that submitted the instruction.
     #[serde(skip)]
     pub file: Option<u64>,
@@ -117,7 +117,8 @@ pub struct FieldDifference {
 
 /// The settlement of a queued instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct KeptSettlement {
+#[schema(as = KeptSettlement)]
+pub struct QueuedSettlement {
     /// The transaction id.
     pub transaction: String,
     /// The cursor of the settlement's event.
@@ -130,7 +131,8 @@ pub struct KeptSettlement {
 
 /// An entry in a queued instruction's history.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct KeptStep {
+#[schema(as = KeptStep)]
+pub struct QueuedStep {
     /// The time, in RFC 3339 format.
     pub time: String,
     /// The name of a token, or `the desk`.
@@ -141,7 +143,8 @@ pub struct KeptStep {
 
 /// A preview of queueing or changing an instruction.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct KeptPreview {
+#[schema(as = KeptPreview)]
+pub struct QueuedPreview {
     /// Always true.
     pub dry_run: bool,
     /// The instruction's reference.
@@ -160,7 +163,7 @@ pub struct KeptPreview {
 #[derive(Debug)]
 pub(super) struct InstructionSnapshot {
     pub(super) entry: QueuedInstruction,
-    state: KeptState,
+    state: QueuedState,
     failure: Option<String>,
     /// The party whose keys the instruction is waiting for, if nothing else blocks it.
     blocked: Option<Party>,
@@ -220,14 +223,18 @@ pub(super) struct Renderer {
 }
 
 impl Renderer {
-    pub(super) async fn view_of(&self, sight: &Sight, snapshot: InstructionSnapshot) -> Result<KeptView, Problem> {
+    pub(super) async fn view_of(
+        &self,
+        sight: &Visibility,
+        snapshot: InstructionSnapshot,
+    ) -> Result<QueuedView, Problem> {
         let (book, entry, state) = (self.names.book(), &snapshot.entry, snapshot.state);
         let (details, text) = (&entry.details, |reference: &ledger::SettlementReference| reference.to_string());
         let mut settlement = None;
         if let Some((InstructionEnd::Settled { transaction, position, legs, is_netted }, _)) = &entry.end {
             let delivered = legs.iter().find(|leg| leg.payer == entry.party()).unwrap_or(&details.deliver);
             let (transaction, position) = (transaction.to_string(), position.clone());
-            settlement = Some(KeptSettlement {
+            settlement = Some(QueuedSettlement {
                 transaction,
                 position,
                 delivered: self.amount(delivered).await?,
@@ -236,14 +243,14 @@ impl Renderer {
         }
         let tolerated =
             Some(Leg { quantity: entry.tolerance, ..details.deliver }).filter(|it| it.quantity != Quantity::ZERO);
-        let lacking = snapshot.shortfalls.iter().filter(|_| state == KeptState::LackingFunds);
+        let lacking = snapshot.shortfalls.iter().filter(|_| state == QueuedState::LackingFunds);
         let partner = entry.partner.as_ref().map(|(_, reference)| reference);
-        let step = |step: &HistoryStep| KeptStep {
+        let step = |step: &HistoryStep| QueuedStep {
             time: time_text(step.time),
             by: step.by.clone(),
             what: step.what.to_string(),
         };
-        let is_bound = state == KeptState::Cancelled
+        let is_bound = state == QueuedState::Cancelled
             || entry.stop().is_some()
             || entry.controls.amendment.is_some()
             || (entry.is_pending() && !state.is_final());
@@ -251,7 +258,7 @@ impl Renderer {
         let local_only = (entry.is_pending() && !state.is_final())
             || bound.iter().any(|it| self.gate.references().cancelled.contains_key(it));
         let reason = self.reason(sight, &snapshot).await? + &self.other_use(sight, entry).await?;
-        Ok(KeptView {
+        Ok(QueuedView {
             number: entry.number,
             bound,
             local_only,
@@ -259,7 +266,7 @@ impl Renderer {
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
-            reason: if local_only { format!("{reason}. {UNSHARED}") } else { reason },
+            reason: if local_only { format!("{reason}. {LOCAL_ONLY_NOTICE}") } else { reason },
             understood: self.understood(entry).await?,
             action: details.action,
             counterparty: book.party_text(&details.counterparty()),
@@ -271,8 +278,8 @@ impl Renderer {
             settlement_date: details.date.map(|date| date.to_string()),
             last_day: entry.last_day.to_string(),
             priority: details.priority,
-            hold: (!entry.holds().is_empty() || entry.stop() == Some(Stop::OtherTerms)) && !state.is_final(),
-            matched: partner.is_some() || (settlement.is_some() && details.action == KeptAction::Trade),
+            hold: (!entry.holds().is_empty() || entry.stop() == Some(StopReason::OtherTerms)) && !state.is_final(),
+            matched: partner.is_some() || (settlement.is_some() && details.action == QueuedAction::Trade),
             lacking: lacking.map(|(short, _)| book.party_text(&short.need.account.0)).collect(),
             near_matches: self.near_matches(&snapshot).await?,
             settlement,
@@ -286,15 +293,15 @@ impl Renderer {
         &self,
         entry: &QueuedInstruction,
         repeats: bool,
-    ) -> Result<KeptPreview, EngineError> {
+    ) -> Result<QueuedPreview, EngineError> {
         let needs_approval = entry.approval == Approval::Awaited;
         let counterparty = self.names.book().party_text(&entry.details.counterparty());
         let conditions = [
             needs_approval.then(|| "another token has approved it".to_owned()),
             entry.holds().first().map(|_| "it is released".to_owned()),
-            (entry.stop() == Some(Stop::OtherTerms)).then(|| "it is amended to match the other desk".to_owned()),
+            (entry.stop() == Some(StopReason::OtherTerms)).then(|| "it is amended to match the other desk".to_owned()),
             entry.side().filter(|_| entry.partner.is_none()).map(|_| format!("{counterparty}'s side matches it")),
-            (entry.details.action != KeptAction::Issue).then(|| "funds are available".to_owned()),
+            (entry.details.action != QueuedAction::Issue).then(|| "funds are available".to_owned()),
         ];
         let conditions: Vec<String> = conditions.into_iter().flatten().collect();
         let from = Some(self.calendar.first_business_day(entry.details.date))
@@ -305,7 +312,7 @@ impl Renderer {
             Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => {
                 "The instruction will never settle.".to_owned()
             }
-            None if entry.stop() == Some(Stop::Cancelled) => {
+            None if entry.stop() == Some(StopReason::Cancelled) => {
                 "The instruction is cancelled, and will never settle.".to_owned()
             }
             None if conditions.is_empty() => format!("The instruction can settle from {from} onwards."),
@@ -318,11 +325,11 @@ impl Renderer {
             }
         };
         let (reference, understood) = (entry.reference.to_string(), self.understood(entry).await?);
-        Ok(KeptPreview { dry_run: true, reference, understood, when, needs_approval, repeats })
+        Ok(QueuedPreview { dry_run: true, reference, understood, when, needs_approval, repeats })
     }
 
     async fn understood(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
-        let kind = if entry.details.action == KeptAction::Issue { EventKind::Issued } else { EventKind::Paid };
+        let kind = if entry.details.action == QueuedAction::Issue { EventKind::Issued } else { EventKind::Paid };
         let legs = self.presenter.legs_text(&entry.details.legs(), kind).await?;
         if entry.tolerance == Quantity::ZERO {
             return Ok(legs);
@@ -331,10 +338,10 @@ impl Renderer {
         Ok(format!("{legs}; the cash may differ by {most} at most"))
     }
 
-    async fn reason(&self, sight: &Sight, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
+    async fn reason(&self, sight: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let entry = &snapshot.entry;
         let other = self.names.book().party_text(&entry.details.counterparty());
-        if let Some(party) = snapshot.blocked.filter(|_| snapshot.state == KeptState::OnHold) {
+        if let Some(party) = snapshot.blocked.filter(|_| snapshot.state == QueuedState::OnHold) {
             let why = self.names.why_blocked(&party).filter(|_| sight.includes(&party));
             return Ok(why.unwrap_or_else(|| {
                 format!("the desk is waiting for the keys of {}", self.names.book().party_text(&party))
@@ -348,37 +355,38 @@ impl Renderer {
                 "the instruction has settled by netting".to_owned()
             }
             (_, Some((InstructionEnd::Cancelled(by), _))) => format!("{by} has cancelled it"),
-            (_, Some((InstructionEnd::Expired(KeptState::Settling), _))) => {
+            (_, Some((InstructionEnd::Expired(QueuedState::Settling), _))) => {
                 format!("its last day was {}", entry.last_day)
             }
             (_, Some((InstructionEnd::Expired(state), _))) => {
                 format!("the instruction was still {} at the end of {}", state.words(), entry.last_day)
             }
-            (KeptState::AwaitingApproval, _) => {
+            (QueuedState::AwaitingApproval, _) => {
                 format!("a token other than {} must approve it", entry.authors.join(" and "))
             }
-            (KeptState::OnHold, _)
-                if entry.stop() == Some(Stop::OtherTerms) && !matches!(entry.hold, Some(HoldReason::Suspended(_))) =>
+            (QueuedState::OnHold, _)
+                if entry.stop() == Some(StopReason::OtherTerms)
+                    && !matches!(entry.hold, Some(HoldReason::Suspended(_))) =>
             {
-                OTHER_TERMS.to_owned()
+                OTHER_TERMS_MESSAGE.to_owned()
             }
-            (KeptState::OnHold, _) if entry.holds().is_empty() => format!("{other} has its side on hold"),
-            (KeptState::OnHold, _) => entry.holds().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
-            (KeptState::NotDue, _) => match self.calendar.first_business_day(snapshot.partner_date) {
+            (QueuedState::OnHold, _) if entry.holds().is_empty() => format!("{other} has its side on hold"),
+            (QueuedState::OnHold, _) => entry.holds().iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
+            (QueuedState::NotDue, _) => match self.calendar.first_business_day(snapshot.partner_date) {
                 day if Some(day) == snapshot.partner_date => format!("the instruction is due on {day}"),
                 day => format!("the instruction is due on the next business day, {day}"),
             },
-            (KeptState::Unmatched, _) if entry.is_offered => {
+            (QueuedState::Unmatched, _) if entry.is_offered => {
                 format!("the trade is offered on the ledger, and {other} has not accepted it yet")
             }
-            (KeptState::Unmatched, _) if entry.is_remote => {
+            (QueuedState::Unmatched, _) if entry.is_remote => {
                 format!(
                     "{other} has not offered the trade yet. A seller at another desk makes its offer once the \
                     trade is due and the seller can deliver"
                 )
             }
-            (KeptState::Unmatched, _) => format!("{other} has not sent a matching side to this desk yet"),
-            (KeptState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => self.lack(sight, snapshot).await?,
+            (QueuedState::Unmatched, _) => format!("{other} has not sent a matching side to this desk yet"),
+            (QueuedState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => self.lack(sight, snapshot).await?,
             (_, None) => match &snapshot.failure {
                 Some(failure) => format!("the desk will retry after {failure}"),
                 None => "a settlement attempt is in progress".to_owned(),
@@ -387,11 +395,11 @@ impl Renderer {
     }
 
     /// Describes any other settlement that has used the references of an instruction that ended without settling.
-    async fn other_use(&self, sight: &Sight, entry: &QueuedInstruction) -> Result<String, Problem> {
+    async fn other_use(&self, sight: &Visibility, entry: &QueuedInstruction) -> Result<String, Problem> {
         if let Some(exception) = &entry.controls.exception {
             return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
         }
-        if !matches!(entry.state, KeptState::Cancelled | KeptState::Expired) {
+        if !matches!(entry.state, QueuedState::Cancelled | QueuedState::Expired) {
             return Ok(String::new());
         }
         for reference in entry.references().iter().filter(|(party, _)| sight.includes(party)) {
@@ -405,7 +413,7 @@ impl Renderer {
         Ok(String::new())
     }
 
-    async fn lack(&self, sight: &Sight, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
+    async fn lack(&self, sight: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let mut reasons = Vec::new();
         for (Shortfall { need, free, .. }, behind) in &snapshot.shortfalls {
             let (party, asset) = &need.account;

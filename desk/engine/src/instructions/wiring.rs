@@ -1,4 +1,4 @@
-//! Opens the instructions' database, and connects the components of a [`Day`].
+//! Opens the instructions' database, and connects the components of a [`InstructionService`].
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use super::attempt::Executor;
 use super::book::Book;
-use super::changes::Changes;
+use super::changes::ChangeProcessor;
 use super::exceptions::Auditor;
 use super::file_instructions::FileChanges;
 use super::intake::Intake;
@@ -21,13 +21,13 @@ use super::reconcile::Reconciler;
 use super::request::RequestParser;
 use super::scheduler::Scheduler;
 use super::search::Queries;
-use super::service::Day;
+use super::service::InstructionService;
 use super::state::BookStore;
-use super::store::{InstructionStore, StoredDay};
+use super::store::{InstructionStore, StoredInstructions};
 use super::view::Renderer;
 use crate::base::disk::DeskDisk;
 use crate::base::error::DeskFault;
-use crate::base::keyed::Keyed;
+use crate::base::keyed::RefCountedMap;
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
@@ -35,7 +35,7 @@ use crate::history::holdings::Holdings;
 use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
-use crate::history::references::References;
+use crate::history::references::ReferenceResolver;
 use crate::history::view::Presenter;
 use crate::settle::control_log::ControlLog;
 use crate::settle::gate::SettlementGate;
@@ -48,7 +48,7 @@ use crate::settle::settler::Settler;
 #[derive(Debug)]
 pub(crate) struct InstructionFile {
     store: InstructionStore,
-    stored: StoredDay,
+    stored: StoredInstructions,
 }
 
 impl InstructionFile {
@@ -65,7 +65,7 @@ impl InstructionFile {
 
 /// The engine components that the instruction service uses.
 #[derive(Debug)]
-pub(crate) struct DayDependencies {
+pub(crate) struct InstructionDependencies {
     pub(crate) client: Client,
     pub(crate) disk: Arc<dyn DeskDisk>,
     pub(crate) outbox: Outbox,
@@ -83,9 +83,12 @@ pub(crate) struct DayDependencies {
     pub(crate) presenter: Arc<Presenter>,
 }
 
-impl Day {
+impl InstructionService {
     #[expect(clippy::too_many_lines, reason = "a flat list of dependencies")]
-    pub(crate) fn new(InstructionFile { store, stored }: InstructionFile, parts: &DayDependencies) -> Arc<Self> {
+    pub(crate) fn new(
+        InstructionFile { store, stored }: InstructionFile,
+        parts: &InstructionDependencies,
+    ) -> Arc<Self> {
         let state = Arc::new(BookStore {
             calendar: Arc::clone(&parts.calendar),
             store,
@@ -151,7 +154,7 @@ impl Day {
             names: Arc::clone(&parts.names),
             assets: Arc::clone(&parts.assets),
             settler: Arc::clone(&parts.settler),
-            references: References::new(&parts.journal, &parts.lookup),
+            references: ReferenceResolver::new(&parts.journal, &parts.lookup),
         });
         let intake = Arc::new(Intake {
             calendar: Arc::clone(&parts.calendar),
@@ -166,7 +169,7 @@ impl Day {
             parser: Arc::clone(&parser),
             last_number: tokio::sync::Mutex::new(stored.last_number),
         });
-        let changes = Arc::new(Changes {
+        let changes = Arc::new(ChangeProcessor {
             calendar: Arc::clone(&parts.calendar),
             gate: Arc::clone(&parts.gate),
             names: Arc::clone(&parts.names),
@@ -176,7 +179,7 @@ impl Day {
             renderer: Arc::clone(&renderer),
             queries: Arc::clone(&queries),
             parser: Arc::clone(&parser),
-            locks: Keyed::default(),
+            locks: RefCountedMap::default(),
         });
         let files = Arc::new(FileChanges {
             names: Arc::clone(&parts.names),

@@ -8,8 +8,8 @@ use proto::Problem;
 use super::control::HoldLevel;
 use crate::base::error::EngineError;
 use crate::model::instruction::Instruction;
-use crate::model::request::KeptRequest;
-use crate::model::visibility::Sight;
+use crate::model::request::QueuedRequest;
+use crate::model::visibility::Visibility;
 
 /// The sender of instructions. If a method returns an error, the instruction fails with that error and has no effect.
 #[expect(clippy::missing_errors_doc, reason = "each check says what it refuses")]
@@ -21,7 +21,7 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem>;
 
     /// Records that an instruction was not queued, or may not have been.
-    fn record_refusal(&self, request: &KeptRequest, error: &EngineError);
+    fn record_refusal(&self, request: &QueuedRequest, error: &EngineError);
 
     /// Returns the caller's name for instruction histories. An approver's name must differ from the author's.
     fn name(&self) -> &str;
@@ -36,7 +36,7 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
 
     /// Returns the parties whose settlements the caller may see, including in responses and error messages.
-    fn sight(&self) -> Sight;
+    fn sight(&self) -> Visibility;
 
     /// Refuses legs in which the party pays more than the caller may deliver.
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
@@ -62,10 +62,10 @@ impl Caller for KeyOwner {
         Ok(())
     }
 
-    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
+    fn record_refusal(&self, _request: &QueuedRequest, _error: &EngineError) {}
 
-    fn sight(&self) -> Sight {
-        Sight::ALL
+    fn sight(&self) -> Visibility {
+        Visibility::ALL
     }
 
     fn record_start(&self, _index: usize, _instruction: &Instruction) -> Result<(), Problem> {

@@ -68,14 +68,14 @@ pub(crate) struct Control {
 
 /// Why a reference must not settle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum StopReason {
     Cancelled,
     OtherTerms,
     Unapproved,
     Held,
 }
 
-impl Stop {
+impl StopReason {
     /// Returns a phrase that completes "it is" or "it was" in a message.
     pub(crate) const fn words(self) -> &'static str {
         match self {
@@ -90,18 +90,18 @@ impl Stop {
 impl Control {
     /// Returns the reason why an instruction with this terms digest must not settle, if any. `digest` is `None` for an
     /// immediate instruction.
-    pub(crate) fn stop(&self, digest: Option<[u8; 32]>) -> Option<Stop> {
+    pub(crate) fn stop(&self, digest: Option<[u8; 32]>) -> Option<StopReason> {
         let terms = self.terms.as_ref();
         let is_other = terms.is_some_and(|terms| Some(terms.digest) != digest);
         let stops = [
-            (self.cancelled_by.is_some(), Stop::Cancelled),
-            (is_other && digest.is_some(), Stop::OtherTerms),
-            (terms.is_some_and(|terms| terms.approval == Approval::Awaited), Stop::Unapproved),
-            (!self.holds.is_empty(), Stop::Held),
+            (self.cancelled_by.is_some(), StopReason::Cancelled),
+            (is_other && digest.is_some(), StopReason::OtherTerms),
+            (terms.is_some_and(|terms| terms.approval == Approval::Awaited), StopReason::Unapproved),
+            (!self.holds.is_empty(), StopReason::Held),
             // an immediate instruction was not waiting for a release, so released terms do not bind it
             (
                 is_other && terms.is_some_and(|it| it.amendments > 0 || it.approval != Approval::NotNeeded),
-                Stop::OtherTerms,
+                StopReason::OtherTerms,
             ),
         ];
         stops.into_iter().find_map(|(applies, stop)| applies.then_some(stop))

@@ -12,7 +12,7 @@ use crate::base::expiry::expiry_duration;
 use crate::model::reference_forms::forms;
 
 /// How long a proposal stays open by default.
-const EXPIRES_IN: Duration = Duration::from_secs(3_600);
+const DEFAULT_EXPIRY: Duration = Duration::from_secs(3_600);
 
 /// The action that an instruction performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -124,7 +124,7 @@ impl Instruction {
     }
 
     pub(crate) fn expires_in(&self) -> Result<Duration, Problem> {
-        let Some(text) = &self.expires_in else { return Ok(EXPIRES_IN) };
+        let Some(text) = &self.expires_in else { return Ok(DEFAULT_EXPIRY) };
         expiry_duration(text).map_err(|why| Problem::bad_request("expires_in", why))
     }
 }

@@ -26,9 +26,9 @@ pub enum ReaderPosition {
     /// After an event, for a reader of pages that has already been informed of the gaps.
     Page(u64, u64),
     /// After a position that has no event. The tag is a hash of the cluster and its incarnation.
-    Mark(u64, u64),
+    BetweenEvents(u64, u64),
     /// After a position without a tag, as issued by earlier releases. Its history is unknown.
-    Plain(u64),
+    Untagged(u64),
 }
 
 impl ReaderPosition {
@@ -41,7 +41,9 @@ impl ReaderPosition {
     pub const fn place(self) -> Option<u64> {
         match self {
             Self::Start => None,
-            Self::Event(place, _) | Self::Page(place, _) | Self::Mark(place, _) | Self::Plain(place) => Some(place),
+            Self::Event(place, _) | Self::Page(place, _) | Self::BetweenEvents(place, _) | Self::Untagged(place) => {
+                Some(place)
+            }
         }
     }
 }
@@ -61,10 +63,10 @@ impl Display for ReaderPosition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (place, kind, tag) = match *self {
             Self::Start => return formatter.write_str(START),
-            Self::Plain(place) => return place.fmt(formatter),
+            Self::Untagged(place) => return place.fmt(formatter),
             Self::Event(place, tag) => (place, 1, tag),
             Self::Page(place, tag) => (place, 2, tag),
-            Self::Mark(place, tag) => (place, 3, tag),
+            Self::BetweenEvents(place, tag) => (place, 3, tag),
         };
         write!(formatter, "{}{tag:0TAG_DIGITS$}", u128::from(place) * 10 + kind)
     }
@@ -82,13 +84,13 @@ impl FromStr for ReaderPosition {
             match head % 10 {
                 1 => Some(Self::Event(place, tag)),
                 2 => Some(Self::Page(place, tag)),
-                3 => Some(Self::Mark(place, tag)),
+                3 => Some(Self::BetweenEvents(place, tag)),
                 _ => None,
             }
         };
         let read = match text {
             START => Some(Self::Start),
-            _ => text.parse().ok().map(Self::Plain).or_else(tagged),
+            _ => text.parse().ok().map(Self::Untagged).or_else(tagged),
         };
         read.ok_or("is not a valid cursor: send `start`, or a `position` string exactly as the desk returned it")
     }
@@ -96,11 +98,13 @@ impl FromStr for ReaderPosition {
 
 #[cfg(test)]
 mod tests {
-    use super::ReaderPosition::{self, Event, Mark, Page, Plain, Start};
+    use super::ReaderPosition::{self, BetweenEvents, Event, Page, Start, Untagged};
 
     #[test]
     fn positions_are_read_as_they_are_written_and_grow_as_numbers() {
-        for position in [Start, Plain(0), Plain(u64::MAX), Event(0, 0), Page(7, 1), Mark(u64::MAX, u64::MAX)] {
+        for position in
+            [Start, Untagged(0), Untagged(u64::MAX), Event(0, 0), Page(7, 1), BetweenEvents(u64::MAX, u64::MAX)]
+        {
             assert_eq!(position.to_string().parse(), Ok(position));
         }
         assert_eq!(Event(65_536, 5).to_string(), "65536100000000000000000005");

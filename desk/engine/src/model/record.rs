@@ -20,7 +20,7 @@ pub(crate) use offer_reference::{OfferReference, TRADE_REFERENCE_BYTES_MAX};
 /// The last millisecond that RFC 3339 can write.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 /// The number of low bits of a position that hold the event's index within its transaction.
-const NUMBER_BITS: u32 = 16;
+const EVENT_INDEX_BITS: u32 = 16;
 
 /// The status of a settlement. Only `settled` is final, because terms that ended in any other way can be proposed
 /// again. `unknown` means that a proposal ended during a gap in the desk's journal, and may have settled.
@@ -96,7 +96,7 @@ impl SettlementRecord {
 
     /// Returns the log position of the event's transaction.
     pub const fn sequence(&self) -> Sequence {
-        Sequence::new(self.position >> NUMBER_BITS)
+        Sequence::new(self.position >> EVENT_INDEX_BITS)
     }
 
     /// Whether the record was built from the ledger's state, so that its batch and exact time are unknown.
@@ -210,7 +210,7 @@ impl SettlementRecord {
 
 /// The position of a transaction's first event.
 pub(crate) const fn first_position_of(sequence: Sequence) -> u64 {
-    sequence.get() << NUMBER_BITS
+    sequence.get() << EVENT_INDEX_BITS
 }
 
 /// A time in RFC 3339, with milliseconds.

@@ -15,14 +15,15 @@ pub(crate) const QUANTITY_MAX: Quantity = Quantity::new(10_i128.pow(30));
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
-pub enum KeptAction {
+#[schema(as = KeptAction)]
+pub enum QueuedAction {
     Pay,
     Issue,
     Trade,
     Swap,
 }
 
-impl KeptAction {
+impl QueuedAction {
     /// Returns the name used in JSON.
     pub const fn name(self) -> &'static str {
         match self {
@@ -46,9 +47,9 @@ impl KeptAction {
 #[schema(as = InstructionToKeep, examples(json!({
     "action": "trade", "reference": "K-1", "party": "alice", "counterparty": "bob", "deliver": "1000.50 USD", "receive": "5 BOND"
 })))]
-pub struct KeptRequest {
+pub struct QueuedRequest {
     #[expect(missing_docs, reason = "comments would enter the OpenAPI document")]
-    pub action: KeptAction,
+    pub action: QueuedAction,
     /// The party that acts: a name, an address or 64 hexadecimal digits.
     pub party: String,
     /// The party's own id for the instruction, up to 140 bytes (88 for a `trade`).
@@ -93,9 +94,9 @@ pub struct KeptRequest {
     pub needs_approval: bool,
 }
 
-impl KeptRequest {
+impl QueuedRequest {
     /// Creates a request without a counterparty or any optional field.
-    pub fn new(action: KeptAction, party: String, reference: String, deliver: String) -> Self {
+    pub fn new(action: QueuedAction, party: String, reference: String, deliver: String) -> Self {
         Self {
             action,
             party,
@@ -119,10 +120,10 @@ impl KeptRequest {
     pub(crate) fn as_instruction(&self) -> Instruction {
         Instruction {
             action: match self.action {
-                KeptAction::Pay => InstructionAction::Pay,
-                KeptAction::Issue => InstructionAction::Issue,
-                KeptAction::Trade => InstructionAction::Propose,
-                KeptAction::Swap => InstructionAction::Swap,
+                QueuedAction::Pay => InstructionAction::Pay,
+                QueuedAction::Issue => InstructionAction::Issue,
+                QueuedAction::Trade => InstructionAction::Propose,
+                QueuedAction::Swap => InstructionAction::Swap,
             },
             party: self.party.clone(),
             reference: Some(self.reference.clone()),
@@ -167,7 +168,7 @@ pub struct Amendment {
 /// A change to a queued instruction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum KeptChange {
+pub enum QueuedChange {
     /// Prevents the instruction from settling until it is released.
     Hold,
     /// Ends a hold.
@@ -180,7 +181,7 @@ pub enum KeptChange {
     Cancel,
 }
 
-impl KeptChange {
+impl QueuedChange {
     pub(crate) const fn participle(&self) -> &'static str {
         match self {
             Self::Hold => "held",
@@ -194,7 +195,7 @@ impl KeptChange {
 
 /// Identifies a queued instruction in a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct KeptName {
+pub struct QueuedName {
     /// The instruction's reference.
     pub reference: String,
     /// The party that owns the reference. Required only if several parties use the same reference.

@@ -11,9 +11,9 @@ use crate::model::record::SettlementRecord;
 
 /// The parties whose settlements a caller may see. Responses treat everything else as nonexistent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sight(Option<Arc<BTreeSet<Party>>>);
+pub struct Visibility(Option<Arc<BTreeSet<Party>>>);
 
-impl Sight {
+impl Visibility {
     /// Unrestricted visibility of all of the desk's data.
     pub const ALL: Self = Self(None);
 

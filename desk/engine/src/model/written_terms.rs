@@ -5,7 +5,7 @@ use trades::{LineOrder, WrittenAmount};
 use utoipa::ToSchema;
 
 use super::instruction::Instruction;
-use super::request::KeptRequest;
+use super::request::QueuedRequest;
 
 /// Stored texts are truncated to this many characters. No valid field is this long.
 const TEXT_CHARACTERS_MAX: usize = 1_000;
@@ -42,7 +42,7 @@ impl WrittenTerms {
         }
     }
 
-    pub(crate) fn of_request(request: &KeptRequest) -> Self {
+    pub(crate) fn of_request(request: &QueuedRequest) -> Self {
         Self {
             action: Some(request.action.name().to_owned()),
             party: Some(shortened(&request.party)),

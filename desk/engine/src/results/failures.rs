@@ -18,8 +18,8 @@ use crate::base::sqlite::integer;
 use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementStatus, time_text};
 use crate::model::reference_forms::forms;
-use crate::model::request::KeptRequest;
-use crate::model::visibility::Sight;
+use crate::model::request::QueuedRequest;
+use crate::model::visibility::Visibility;
 use crate::model::written_terms::{WrittenTerms, shortened};
 
 /// The maximum number of stored failures. Each further failure evicts the oldest.
@@ -29,9 +29,9 @@ const FAILURES_MAX: i64 = 100_000;
 const UNWRITTEN_MAX: usize = 50_000;
 /// The maximum number of failures checked against the journal for one page. The scan then stops even if it found
 /// nothing.
-const EXAMINED_MAX: usize = 2_000;
+const SCANNED_FAILURES_MAX: usize = 2_000;
 /// The minimum number of failures per database read.
-const READ_TOGETHER_MIN: usize = 8;
+const READ_BATCH_MIN: usize = 8;
 
 /// An `open` failure needs attention. It is `resolved` once its reference has been settled, proposed or queued, and
 /// `dismissed` once a user dismisses it.
@@ -91,7 +91,7 @@ pub struct FailureView {
 #[derive(Debug, Clone, Default)]
 pub struct FailureFilter {
     /// Matches only the failures that the caller may see.
-    pub sight: Sight,
+    pub sight: Visibility,
     /// Matches failures that are currently in this state.
     pub state: Option<FailureState>,
     /// Matches failures whose reference contains this text, ignoring case.
@@ -157,7 +157,7 @@ impl Results {
     }
 
     /// Records that an instruction could not be queued, without waiting for the disk.
-    pub fn note_unkept(&self, owner: &ResultOwner, request: &KeptRequest, error: &EngineError) {
+    pub fn note_unkept(&self, owner: &ResultOwner, request: &QueuedRequest, error: &EngineError) {
         let (reference, terms) = (Some(request.reference.as_str()), WrittenTerms::of_request(request));
         self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
     }
@@ -219,7 +219,7 @@ impl Results {
     ) -> Result<FailurePage, Problem> {
         let (mut page, mut below, mut examined) = (FailurePage::default(), after.unwrap_or(u64::MAX), 0);
         // Read one more than the limit, to find out whether there is a next page.
-        let together = limit.saturating_add(1).max(READ_TOGETHER_MIN);
+        let together = limit.saturating_add(1).max(READ_BATCH_MIN);
         loop {
             let mut rows = self.read_failures(filter, below, together).await?;
             self.resolve(&mut rows).await?;
@@ -234,7 +234,7 @@ impl Results {
                 }
                 below = row.id;
             }
-            if is_last || examined >= EXAMINED_MAX {
+            if is_last || examined >= SCANNED_FAILURES_MAX {
                 return Ok(FailurePage { next: (!is_last).then(|| below.to_string()), ..page });
             }
         }

@@ -16,15 +16,15 @@ use super::terms::folded;
 use super::{PastProblem, Results, audience_of, decoded, first_id_at, is_shown, lock};
 use crate::base::sqlite::integer;
 use crate::files::LineReport;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 use crate::model::written_terms::shortened;
 
 /// The maximum number of stored files. Each further file evicts the oldest.
 const FILES_MAX: i64 = 10_000;
 /// The maximum total size of all stored line results and response files.
-const BYTES_MAX: i64 = 1024 * 1024 * 1024;
+const TOTAL_BYTES_MAX: i64 = 1024 * 1024 * 1024;
 /// How long a refused or interrupted file is flagged as needing attention.
-const ATTENTION_MS: u64 = 24 * 3_600 * 1_000;
+const ATTENTION_PERIOD_MS: u64 = 24 * 3_600 * 1_000;
 
 /// A file is `running` while it is processed, and `done` once every line has a result. It is `interrupted` if the
 /// client disconnected or the desk stopped, and should then be resubmitted. It is `refused` if no line was executed.
@@ -94,7 +94,7 @@ pub struct LineResult {
     pub status: String,
     /// Identifies the line's queued instruction. Query that instruction for its current state.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub instruction: Option<KeptUnder>,
+    pub instruction: Option<QueuedKey>,
     /// True if the line's hold, cancellation or other change binds only this desk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -112,7 +112,8 @@ pub struct LineResult {
 
 /// The party and reference that identify a queued instruction.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-pub struct KeptUnder {
+#[schema(as = KeptUnder)]
+pub struct QueuedKey {
     /// The instruction's party.
     pub party: String,
     /// That party's reference.
@@ -129,7 +130,7 @@ impl From<&LineReport> for LineResult {
             instruction: report
                 .instruction
                 .as_ref()
-                .map(|it| KeptUnder { party: it.party.clone(), reference: it.reference.clone() }),
+                .map(|it| QueuedKey { party: it.party.clone(), reference: it.reference.clone() }),
             local_only: report.local_only,
             position: report.settlement.as_ref().map(|settlement| settlement.position.clone()),
             warnings: report.warnings.clone(),
@@ -151,7 +152,7 @@ pub struct LineResultPage {
 #[derive(Debug, Clone, Default)]
 pub struct FileFilter {
     /// Matches only the files that the caller may see.
-    pub sight: Sight,
+    pub sight: Visibility,
     /// Matches files whose name contains this text, ignoring case.
     pub name: Option<String>,
     /// Whether to match only files that need attention.
@@ -201,7 +202,7 @@ impl Results {
     ///
     /// # Errors
     /// Fails if the caller may not see the file, or the database or the journal cannot be read.
-    pub async fn file(&self, sight: &Sight, id: u64) -> Result<FileSummary, Problem> {
+    pub async fn file(&self, sight: &Visibility, id: u64) -> Result<FileSummary, Problem> {
         let filter = FileFilter { sight: sight.clone(), ..FileFilter::default() };
         let found = self.read_files(&filter, id..id.saturating_add(1), 1).await?;
         found.into_iter().next().ok_or_else(|| Problem::not_found("file", id.to_string()))
@@ -273,7 +274,8 @@ impl Results {
         count: usize,
     ) -> Result<Vec<FileSummary>, Problem> {
         let (reader, name) = (audience_of(&filter.sight), filter.name.as_deref().map(folded).unwrap_or_default());
-        let lately = LogTime::from_unix_millis(self.engine.client().now().unix_millis().saturating_sub(ATTENTION_MS));
+        let lately =
+            LogTime::from_unix_millis(self.engine.client().now().unix_millis().saturating_sub(ATTENTION_PERIOD_MS));
         let bounds = [ids.start.max(self.oldest_id()), ids.end, first_id_at(lately)].map(integer);
         let attention =
             if filter.needs_attention { format!("AND ({HAS_FAILURES} OR {IS_UNFINISHED})") } else { String::new() };
@@ -332,7 +334,7 @@ pub(super) fn prune(connection: &Connection, oldest: u64, running: &BTreeSet<u64
     let query = "SELECT id, id < ?2 OR (SELECT files > ?3 OR bytes > ?4 FROM totals) FROM files WHERE id > ?1 ORDER BY id LIMIT 1";
     let mut last = 0;
     loop {
-        let values = [last, integer(oldest), FILES_MAX, BYTES_MAX];
+        let values = [last, integer(oldest), FILES_MAX, TOTAL_BYTES_MAX];
         let next =
             connection.prepare_cached(query)?.query_row(values, |row| <(i64, bool)>::try_from(row)).optional()?;
         let Some((id, true)) = next else { return Ok(()) };

@@ -22,7 +22,7 @@ use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 use crate::model::request::QUANTITY_MAX;
 
 /// The number of events read from the journal in one page.
-const PAGE_EVENTS: usize = 1_024;
+const EVENTS_PER_PAGE: usize = 1_024;
 
 type Account = (Party, AssetType);
 
@@ -118,7 +118,7 @@ impl DailyTotals {
             let (filter, after) = (SettlementFilter { since, ..SettlementFilter::default() }, self.lock().after);
             let page = self
                 .journal
-                .search(JournalSearch { filter, after, all_events: true, limit: PAGE_EVENTS, newest_first: false })
+                .search(JournalSearch { filter, after, all_events: true, limit: EVENTS_PER_PAGE, newest_first: false })
                 .await?;
             let mut totals = self.lock();
             page.records.iter().for_each(|record| totals.count(record));

@@ -14,7 +14,7 @@ use ledger::{AssetType, Body, Command, Intent, Leg, Party};
 use proto::Problem;
 
 use crate::base::error::EngineError;
-use crate::base::keyed::Keyed;
+use crate::base::keyed::RefCountedMap;
 use crate::history::assets::Assets;
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
@@ -28,11 +28,11 @@ use crate::settle::swap::swap_signers;
 
 /// The result of resolving an instruction against the current asset descriptions.
 #[derive(Debug)]
-pub(crate) enum Reading {
+pub(crate) enum ResolvedInstruction {
     /// The instruction is ready to execute.
     Resolved(Resolution),
     /// The instruction already settled, before one of its assets was given decimals.
-    Repeated(Resolution, Box<SettlementRecord>),
+    AlreadySettled(Resolution, Box<SettlementRecord>),
 }
 
 /// Resolves instructions using the ledger's current asset descriptions.
@@ -45,7 +45,7 @@ pub(crate) struct DecimalsGuard {
     lookup: Arc<Lookup>,
     presenter: Arc<Presenter>,
     /// Per-issuer locks that serialise recording the first use of an asset.
-    first_uses: Keyed<tokio::sync::Mutex<()>>,
+    first_uses: RefCountedMap<tokio::sync::Mutex<()>>,
 }
 
 impl DecimalsGuard {
@@ -64,7 +64,7 @@ impl DecimalsGuard {
             resolver: Arc::clone(resolver),
             lookup: Arc::clone(lookup),
             presenter: Arc::clone(presenter),
-            first_uses: Keyed::default(),
+            first_uses: RefCountedMap::default(),
         })
     }
 
@@ -73,11 +73,15 @@ impl DecimalsGuard {
     }
 
     /// Resolves an instruction that the desk is about to execute.
-    pub(crate) async fn read(&self, caller: &dyn Caller, instruction: &Instruction) -> Result<Reading, EngineError> {
+    pub(crate) async fn read(
+        &self,
+        caller: &dyn Caller,
+        instruction: &Instruction,
+    ) -> Result<ResolvedInstruction, EngineError> {
         let blank = self.refresh(instruction).await?;
         match (self.resolver.resolve(instruction).await, blank) {
             (Ok(resolution), Some(blank)) => Box::pin(self.read_first(caller, instruction, resolution, blank)).await,
-            (Ok(resolution), None) => Ok(Reading::Resolved(resolution)),
+            (Ok(resolution), None) => Ok(ResolvedInstruction::Resolved(resolution)),
             (Err(problem), _) => Box::pin(self.read_repeat(caller, instruction, problem.into())).await,
         }
     }
@@ -92,7 +96,9 @@ impl DecimalsGuard {
         match self.resolver.trial().resolve(instruction).await {
             Ok(resolution) => Ok(resolution),
             Err(problem) => match Box::pin(self.read_repeat(caller, instruction, problem.into())).await? {
-                Reading::Resolved(resolution) | Reading::Repeated(resolution, _) => Ok(resolution),
+                ResolvedInstruction::Resolved(resolution) | ResolvedInstruction::AlreadySettled(resolution, _) => {
+                    Ok(resolution)
+                }
             },
         }
     }
@@ -112,16 +118,18 @@ impl DecimalsGuard {
         instruction: &Instruction,
         resolution: Resolution,
         blank: AssetType,
-    ) -> Result<Reading, EngineError> {
+    ) -> Result<ResolvedInstruction, EngineError> {
         let party = resolution.party;
         let DeskOperation::Referenced(reference, commitment) = &resolution.operation else {
-            return Ok(Reading::Resolved(resolution));
+            return Ok(ResolvedInstruction::Resolved(resolution));
         };
-        let Some(leg) = delivered(commitment, &party, &blank) else { return Ok(Reading::Resolved(resolution)) };
+        let Some(leg) = delivered(commitment, &party, &blank) else {
+            return Ok(ResolvedInstruction::Resolved(resolution));
+        };
         self.check_rights(caller, &party, commitment)?;
         let signer = self.names.signer(&party)?;
         if self.lookup.find(party, reference).await?.is_some() {
-            return Ok(Reading::Resolved(resolution));
+            return Ok(ResolvedInstruction::Resolved(resolution));
         }
         caller.may_deliver(&leg.payer, &[leg])?;
         if !matches!(commitment, Commitment::Issue(_)) {
@@ -133,7 +141,7 @@ impl DecimalsGuard {
         self.use_once(&signer, leg.asset).await?;
         // A description may have committed before the first use.
         self.refresh(instruction).await?;
-        Ok(Reading::Resolved(self.resolver.resolve(instruction).await?))
+        Ok(ResolvedInstruction::Resolved(self.resolver.resolve(instruction).await?))
     }
 
     pub(crate) fn names(&self) -> &Names {
@@ -176,7 +184,7 @@ impl DecimalsGuard {
         caller: &dyn Caller,
         instruction: &Instruction,
         refusal: EngineError,
-    ) -> Result<Reading, EngineError> {
+    ) -> Result<ResolvedInstruction, EngineError> {
         let (mut earlier, mut described_at) = (instruction.clone(), Vec::new());
         for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten() {
             if let Some((meaning, place)) = self.assets.earlier_meaning(text) {
@@ -197,7 +205,7 @@ impl DecimalsGuard {
         let is_earlier = described_at.is_some_and(|place| record.position >> 16 <= place.get());
         if is_earlier && is_recorded_as(&record, &party, &reference, &commitment) {
             let operation = DeskOperation::Referenced(reference, commitment);
-            return Ok(Reading::Repeated(Resolution { party, operation }, Box::new(record)));
+            return Ok(ResolvedInstruction::AlreadySettled(Resolution { party, operation }, Box::new(record)));
         }
         let EngineError::Problem(mut problem) = refusal else { return Err(refusal) };
         problem.message += &format!(

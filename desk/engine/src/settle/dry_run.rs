@@ -41,7 +41,7 @@ use forecast::Forecast;
 /// How long each of an instruction's two steps (lookup and forecast) may wait for nodes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of instructions in one dry run that query the ledger concurrently.
-const LOOKUPS_MAX: usize = 64;
+const CONCURRENT_LOOKUPS_MAX: usize = 64;
 
 /// The preview of an instruction in a dry run. Nothing was changed.
 #[derive(Debug, Serialize, ToSchema)]
@@ -86,14 +86,14 @@ pub struct DryRuns {
 /// The dry run of one request. Each instruction is checked as if the earlier ones had been carried out.
 #[derive(Debug)]
 pub struct DryRun {
-    request: Arc<DryRequest>,
+    request: Arc<DryRunRequest>,
     lookups: Arc<Semaphore>,
     /// Receives the forecast from the previous instruction once that instruction has been checked.
     forecast: Option<oneshot::Receiver<Forecast>>,
 }
 
 #[derive(Debug)]
-struct DryRequest {
+struct DryRunRequest {
     desk: Arc<DryRuns>,
     caller: Arc<dyn Caller>,
     /// Set once the journal contains every event from before the request.
@@ -119,8 +119,8 @@ impl DryRuns {
     /// Starts a dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
         let caller = self.gate.without_approval(&caller, &[]);
-        let request = Arc::new(DryRequest { desk: Arc::clone(self), caller, is_current: OnceCell::new() });
-        DryRun { request, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), forecast: None }
+        let request = Arc::new(DryRunRequest { desk: Arc::clone(self), caller, is_current: OnceCell::new() });
+        DryRun { request, lookups: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast: None }
     }
 }
 
@@ -155,7 +155,7 @@ impl PendingCheck {
     }
 }
 
-impl DryRequest {
+impl DryRunRequest {
     async fn add(
         &self,
         forecast: &mut Forecast,

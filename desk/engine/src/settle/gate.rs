@@ -12,7 +12,7 @@ use flaws::{Flaw, is_planted};
 use ledger::{NoteId, Party, SettlementReference};
 use proto::Problem;
 use tokio::sync::Notify;
-use unapproved::Unapproved;
+use unapproved::UnapprovedCaller;
 
 use super::control_log::ControlLog;
 use super::daily_totals::DailyTotals;
@@ -21,7 +21,7 @@ use super::settings::DayRules;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::history::lookup::Lookup;
 use crate::model::caller::Caller;
-use crate::model::control::Stop;
+use crate::model::control::StopReason;
 use crate::model::instruction::FurtherReferences;
 
 /// Checks immediate instructions against queued instructions. The gate has its own locks, so that a payment never waits
@@ -68,7 +68,7 @@ impl Cancellation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum GuardKind {
     /// An immediate instruction is in flight.
-    Flight,
+    InFlight,
     /// The reference is about to be queued or cancelled.
     Claim,
 }
@@ -172,7 +172,7 @@ impl SettlementGate {
         if rules.approval_above.is_empty() && rules.daily_approval_above.is_empty() {
             return caller;
         }
-        Arc::new(Unapproved {
+        Arc::new(UnapprovedCaller {
             caller,
             gate: Arc::clone(self),
             references: used.iter().map(|it| (it.party, it.subject)).collect(),
@@ -183,14 +183,14 @@ impl SettlementGate {
     pub(crate) async fn enter(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
         let references: Vec<NoteId> = used.iter().map(|it| it.subject).collect();
         let mut all = self.lock_without(GuardKind::Claim, &references).await;
-        self.guard(&mut all, GuardKind::Flight, references)
+        self.guard(&mut all, GuardKind::InFlight, references)
     }
 
     /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
     pub(crate) async fn claim(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
         let guard = self.guard(&mut self.references(), GuardKind::Claim, references);
         if !is_planted(Flaw::InFlightPaymentIgnored) {
-            drop(self.lock_without(GuardKind::Flight, &guard.references).await);
+            drop(self.lock_without(GuardKind::InFlight, &guard.references).await);
         }
         guard
     }
@@ -217,14 +217,14 @@ impl SettlementGate {
         Ok(self.totals.refresh(&self.rules()).await?)
     }
 
-    async fn stop_of(&self, used: &UsedReference) -> Result<Option<Stop>, Problem> {
+    async fn stop_of(&self, used: &UsedReference) -> Result<Option<StopReason>, Problem> {
         let is_cancelled = self.references().cancelled.contains_key(&used.subject);
         let stop = if is_cancelled {
-            Some(Stop::Cancelled)
+            Some(StopReason::Cancelled)
         } else {
             self.controls.read(used.party, used.subject).await?.control.stop(None)
         };
-        Ok(stop.filter(|stop| !(used.names_trade && *stop == Stop::Cancelled)))
+        Ok(stop.filter(|stop| !(used.names_trade && *stop == StopReason::Cancelled)))
     }
 
     /// Catches up with the ledger and refuses the reference if it is still stopped. The control log's lease covers
@@ -234,8 +234,8 @@ impl SettlementGate {
         let is_repeat = self.lookup.recall(used.party, used.party, &used.reference).await?.is_some();
         let Some(stop) = self.stop_of(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
         let remedy = match stop {
-            Stop::Cancelled => "a new instruction needs a new reference",
-            Stop::Held | Stop::Unapproved | Stop::OtherTerms => {
+            StopReason::Cancelled => "a new instruction needs a new reference",
+            StopReason::Held | StopReason::Unapproved | StopReason::OtherTerms => {
                 "send it to POST /v1/instructions at a desk to see or change its state"
             }
         };

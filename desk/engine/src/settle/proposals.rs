@@ -11,14 +11,14 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::base::keyed::{Keyed, KeyedRef};
+use crate::base::keyed::{EntryHandle, RefCountedMap};
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::history::view::Presenter;
 use crate::model::record::{SettlementRecord, SettlementStatus};
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 use crate::settle::direct::DirectSender;
 use crate::settle::resolver::ProposalName;
 
@@ -35,7 +35,7 @@ pub(crate) struct Proposals {
     lookup: Arc<Lookup>,
     direct: Arc<DirectSender>,
     presenter: Arc<Presenter>,
-    locks: Keyed<Mutex<()>>,
+    locks: RefCountedMap<Mutex<()>>,
 }
 
 impl Proposals {
@@ -56,12 +56,12 @@ impl Proposals {
             lookup: Arc::clone(lookup),
             direct: Arc::clone(direct),
             presenter: Arc::clone(presenter),
-            locks: Keyed::default(),
+            locks: RefCountedMap::default(),
         })
     }
 
     /// Returns the lock that the desk holds while it proposes, rejects or withdraws these terms.
-    pub(crate) fn lock_of(&self, terms: &TermsId) -> KeyedRef<'_, Mutex<()>> {
+    pub(crate) fn lock_of(&self, terms: &TermsId) -> EntryHandle<'_, Mutex<()>> {
         self.locks.of(*terms.as_bytes())
     }
 
@@ -72,7 +72,7 @@ impl Proposals {
     /// Returns the proposal for `party` to accept, with one allocation for each funded leg.
     pub(crate) async fn to_accept(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         party: &Party,
         terms: &TermsId,
     ) -> Result<Proposal, EngineError> {
@@ -89,7 +89,7 @@ impl Proposals {
 
     async fn await_proposal(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         party: &Party,
         terms: &TermsId,
     ) -> Result<SettlementRecord, EngineError> {
@@ -108,7 +108,7 @@ impl Proposals {
     }
 
     /// Looks up terms in the journal, falling back to the ledger's open proposals.
-    async fn of_terms(&self, sight: &Sight, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
+    async fn of_terms(&self, sight: &Visibility, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
         if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
             return Ok(record);
         }
@@ -117,7 +117,7 @@ impl Proposals {
         record.ok_or_else(|| EngineError::NotProposed(format!("no proposal with terms {terms} is open")))
     }
 
-    pub(crate) async fn named(&self, sight: &Sight, name: &ProposalName) -> Result<SettlementRecord, EngineError> {
+    pub(crate) async fn named(&self, sight: &Visibility, name: &ProposalName) -> Result<SettlementRecord, EngineError> {
         let (party, reference) = match name {
             ProposalName::Terms(terms) => return self.of_terms(sight, terms).await,
             ProposalName::Reference(party, reference) => (*party, reference),
@@ -138,7 +138,7 @@ impl Proposals {
     /// If an acceptance found no matching proposal, returns an error that describes the counterparty's actual proposal.
     pub(crate) async fn explain_mismatch(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         error: EngineError,
         intended: Option<ProposalName>,
     ) -> EngineError {
@@ -154,7 +154,7 @@ impl Proposals {
     /// Rejects or withdraws a proposal. Returns the existing record if the proposal already ended that way.
     pub(crate) async fn cancel(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         name: &ProposalName,
@@ -183,7 +183,7 @@ impl Proposals {
     /// Submits one transaction of a rejection or withdrawal, and returns the updated record.
     async fn return_allocations(
         &self,
-        sight: &Sight,
+        sight: &Visibility,
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         record: SettlementRecord,

@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Note, Party, SettlementReference};
 use proto::ProblemKind;
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use tokio::time::{sleep, timeout};
 
 use crate::base::disk::DeskDisk;
@@ -125,7 +125,8 @@ impl Recovery {
                     Ok(status) => break status,
                     // The signer's key is missing, retired or blocked, so a private ledger withholds the outcome.
                     Err(problem)
-                        if PassRefusal::of(&problem) == Some(PassRefusal::Needed) || self.is_unreadable(&sent) =>
+                        if CredentialRefusal::of(&problem) == Some(CredentialRefusal::Needed)
+                            || self.is_unreadable(&sent) =>
                     {
                         found.push((sent, true));
                         continue 'kept;

@@ -10,7 +10,7 @@ use super::swap::DeskSwap;
 use crate::base::error::{EngineError, parsed};
 use crate::history::assets::Assets;
 use crate::history::names::Names;
-use crate::history::references::References;
+use crate::history::references::ReferenceResolver;
 use crate::model::instruction::{Instruction, InstructionAction, required};
 use crate::model::record::SettlementRecord;
 
@@ -51,15 +51,15 @@ pub(crate) struct Resolver {
     pub(crate) is_trial: bool,
     names: Arc<Names>,
     assets: Arc<Assets>,
-    references: References,
+    references: ReferenceResolver,
 }
 
 impl Resolver {
-    pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: References) -> Arc<Self> {
+    pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: ReferenceResolver) -> Arc<Self> {
         Arc::new(Self { is_trial: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
     }
 
-    pub(crate) const fn references(&self) -> &References {
+    pub(crate) const fn references(&self) -> &ReferenceResolver {
         &self.references
     }
 

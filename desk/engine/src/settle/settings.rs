@@ -15,7 +15,7 @@ use crate::history::assets::Assets;
 use crate::history::names::Names;
 use crate::model::calendar::BusinessDays;
 use crate::model::request::QUANTITY_MAX;
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 /// The maximum number of items in a list-valued setting.
@@ -153,7 +153,12 @@ impl DayRules {
     }
 
     /// Formats the rules as settings, omitting those of parties that the caller may not see.
-    pub(crate) async fn shown(&self, sight: &Sight, names: &Names, assets: &Assets) -> Result<DaySettings, Problem> {
+    pub(crate) async fn shown(
+        &self,
+        sight: &Visibility,
+        names: &Names,
+        assets: &Assets,
+    ) -> Result<DaySettings, Problem> {
         let (book, mut approval_above, mut tolerances) = (names.book(), Vec::new(), Vec::new());
         for (asset, most) in &self.approval_above {
             approval_above.push(assets.amount_text(asset, most).await?);

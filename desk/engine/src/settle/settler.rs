@@ -25,8 +25,8 @@ use tokio::time::{Instant, timeout_at};
 use super::gate::UsedReference;
 use super::resolver::expect_recorded_as;
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::base::keyed::Keyed;
-use crate::base::recent_activity::Pulse;
+use crate::base::keyed::RefCountedMap;
+use crate::base::recent_activity::RecentActivity;
 use crate::history::follower::Follower;
 use crate::history::journal::Journal;
 use crate::history::lookup::Lookup;
@@ -35,10 +35,10 @@ use crate::history::view::{Presenter, SettlementView};
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
-use crate::settle::decimals::{DecimalsGuard, Reading};
+use crate::settle::decimals::{DecimalsGuard, ResolvedInstruction};
 use crate::settle::direct::DirectSender;
 use crate::settle::gate::SettlementGate;
-use crate::settle::ordering::{Subject, SubjectUse, Turn, TurnOrder};
+use crate::settle::ordering::{InstructionOrder, OrderingKey, OrderingKeyUse, Ticket};
 use crate::settle::proposals::Proposals;
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
 use crate::settle::strategies::Strategies;
@@ -46,7 +46,7 @@ use crate::settle::strategies::Strategies;
 pub(crate) use netting::NettingFailure;
 
 /// How long a caller waits for a result. This is longer than a strategy waits for funds or for a node.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(45);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 /// The maximum number of instructions in flight. Further instructions wait. Each takes a few kilobytes.
 const IN_FLIGHT_MAX: usize = 32_768;
 
@@ -80,9 +80,9 @@ pub struct Settler {
     committer: Committer,
     proposals: Arc<Proposals>,
     presenter: Arc<Presenter>,
-    pulse: Arc<Pulse>,
+    pulse: Arc<RecentActivity>,
     permits: Arc<Semaphore>,
-    order: Arc<TurnOrder>,
+    order: Arc<InstructionOrder>,
 }
 
 impl Settler {
@@ -93,7 +93,7 @@ impl Settler {
         gate: &Arc<SettlementGate>,
         committer: Committer,
         presenter: &Arc<Presenter>,
-        pulse: &Arc<Pulse>,
+        pulse: &Arc<RecentActivity>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
@@ -137,7 +137,7 @@ impl Settler {
         index: usize,
         instruction: Instruction,
     ) -> Result<PendingInstruction, EngineError> {
-        let deadline = Instant::now() + ANSWER_TIMEOUT;
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
         let permit = permit.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
         let (settler, turn) = (Arc::clone(self), self.next_turn(&instruction));
@@ -160,11 +160,11 @@ impl Settler {
 
     /// Issues the ordering ticket for an instruction. A party name that cannot be resolved is skipped, because the
     /// instruction will fail on it later.
-    fn next_turn(&self, instruction: &Instruction) -> Turn {
+    fn next_turn(&self, instruction: &Instruction) -> Ticket {
         let book = self.names.book();
         let subject = |party: Option<&String>, reference: Option<&String>, used| {
             let (reference, party) = (reference?, book.party(party?).ok()?);
-            Some((Subject::reference(&party, reference), used))
+            Some((OrderingKey::reference(&party, reference), used))
         };
         let Instruction { action, party, reference, counterparty, counterparty_reference, .. } = instruction;
         let own = |used| subject(Some(party), reference.as_ref(), used);
@@ -172,15 +172,15 @@ impl Settler {
             |used| subject(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), used);
         let subjects = match action {
             InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
-                [own(SubjectUse::Begins), None]
+                [own(OrderingKeyUse::Begins), None]
             }
-            InstructionAction::Swap => [own(SubjectUse::Begins), theirs(SubjectUse::Begins)],
-            InstructionAction::Accept => [theirs(SubjectUse::Accepts), own(SubjectUse::Begins)],
-            InstructionAction::Reject => [theirs(SubjectUse::Cancels), None],
-            InstructionAction::Withdraw => [own(SubjectUse::Cancels), None],
+            InstructionAction::Swap => [own(OrderingKeyUse::Begins), theirs(OrderingKeyUse::Begins)],
+            InstructionAction::Accept => [theirs(OrderingKeyUse::Accepts), own(OrderingKeyUse::Begins)],
+            InstructionAction::Reject => [theirs(OrderingKeyUse::Cancels), None],
+            InstructionAction::Withdraw => [own(OrderingKeyUse::Cancels), None],
         };
         if is_planted(Flaw::ItemsOvertake) {
-            return Arc::<TurnOrder>::default().enter([], use_of_terms(*action).is_some());
+            return Arc::<InstructionOrder>::default().enter([], use_of_terms(*action).is_some());
         }
         self.order.enter(subjects.into_iter().flatten(), use_of_terms(*action).is_some())
     }
@@ -189,7 +189,7 @@ impl Settler {
     /// because later instructions wait only for their direct predecessor.
     async fn await_turn(
         &self,
-        turn: &mut Turn,
+        turn: &mut Ticket,
         caller: &Arc<dyn Caller>,
         instruction: &Instruction,
     ) -> Result<(), Problem> {
@@ -222,7 +222,7 @@ impl Settler {
         caller: &Arc<dyn Caller>,
         index: usize,
         instruction: &Instruction,
-        mut turn: Turn,
+        mut turn: Ticket,
     ) -> Result<SettlementView, EngineError> {
         let (recorded, began) = (caller.record_start(index, instruction), Instant::now());
         let due = self.await_turn(&mut turn, caller, instruction).await;
@@ -250,8 +250,8 @@ impl Settler {
     ) -> Result<(Party, SettlementRecord), EngineError> {
         caller.still_valid()?;
         let resolution = match self.decimals.read(&*self.gate.without_approval(caller, &[]), instruction).await? {
-            Reading::Resolved(resolution) => resolution,
-            Reading::Repeated(resolution, record) => return Ok((resolution.party, *record)),
+            ResolvedInstruction::Resolved(resolution) => resolution,
+            ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
         };
         let used = UsedReference::all_of(&**caller, &resolution, &instruction.further);
         let flight = self.gate.enter(&used).await;
@@ -294,12 +294,12 @@ impl Settler {
 }
 
 /// Returns how an action uses its terms as an ordering key, or `None` if the action involves no open proposal.
-const fn use_of_terms(action: InstructionAction) -> Option<SubjectUse> {
+const fn use_of_terms(action: InstructionAction) -> Option<OrderingKeyUse> {
     match action {
         InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
-        InstructionAction::Propose => Some(SubjectUse::Begins),
-        InstructionAction::Accept => Some(SubjectUse::Accepts),
-        InstructionAction::Reject | InstructionAction::Withdraw => Some(SubjectUse::Cancels),
+        InstructionAction::Propose => Some(OrderingKeyUse::Begins),
+        InstructionAction::Accept => Some(OrderingKeyUse::Accepts),
+        InstructionAction::Reject | InstructionAction::Withdraw => Some(OrderingKeyUse::Cancels),
     }
 }
 
@@ -314,7 +314,7 @@ pub(crate) struct Committer {
     direct: Arc<DirectSender>,
     presenter: Arc<Presenter>,
     /// Per-reference locks, so that only one instruction uses a reference at a time.
-    locks: Keyed<Mutex<()>>,
+    locks: RefCountedMap<Mutex<()>>,
 }
 
 impl Committer {
@@ -335,7 +335,7 @@ impl Committer {
             strategies: Arc::clone(strategies),
             direct: Arc::clone(direct),
             presenter: Arc::clone(presenter),
-            locks: Keyed::default(),
+            locks: RefCountedMap::default(),
         }
     }
 

@@ -36,7 +36,7 @@ use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
 pub use policies::PolicySignature;
 
 /// How long a prepared transaction stays valid, in milliseconds: time for a person to read and sign it.
-const VALID_MS: u64 = 15 * 60 * 1_000;
+const VALIDITY_MS: u64 = 15 * 60 * 1_000;
 
 /// The maximum number of merge transactions for one instruction. That many spend about 100,000 positions and take about
 /// 25 MB in a response.
@@ -234,7 +234,7 @@ impl ExternalSigning {
         // An externally signed transaction cannot be rebuilt, so fetch the latest validity limit.
         self.client.fetch_cluster().await?;
         let context = self.client.context().await?;
-        let valid_until = self.client.now().plus_millis(VALID_MS.min(context.limits.validity_ms_max / 2));
+        let valid_until = self.client.now().plus_millis(VALIDITY_MS.min(context.limits.validity_ms_max / 2));
         Ok(TransactionBuilder::new(Context { valid_until, ..context }))
     }
 

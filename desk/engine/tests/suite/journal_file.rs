@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::testkit::LocalLedger;
 use desk_engine::{
-    DeskFault, DeskLocations, Engine, EngineOptions, GapCause, InstructionAction, KeyFolder, LocalDisk, ReadEvents,
+    DeskFault, DeskLocations, Engine, EngineOptions, GapCause, InstructionAction, KeyDirectory, LocalDisk, ReadEvents,
     ReadRequest, ReaderPosition, StrategyChoice, back_up,
 };
 use rusqlite::Connection;
@@ -33,7 +33,7 @@ fn run_with_keys<T>(
         let options = EngineOptions {
             disk: Arc::new(LocalDisk),
             data_dir: folder.to_owned(),
-            keys: Arc::new(KeyFolder(keys.to_owned())),
+            keys: Arc::new(KeyDirectory(keys.to_owned())),
             address_book: folder.join("address-book.toml"),
             strategies: StrategyChoice { usual: "serial".parse().unwrap(), by_asset: Vec::new() },
             new_journal: false,
@@ -184,7 +184,8 @@ fn a_journal_of_format_1_takes_its_old_positions_and_is_whole_only_if_nothing_wa
             ledger.prune_history();
         }
         let read = run(&ledger, &folder, async |engine| {
-            let request = ReadRequest { after: Some(ReaderPosition::Plain(first.unwrap())), ..ReadRequest::default() };
+            let request =
+                ReadRequest { after: Some(ReaderPosition::Untagged(first.unwrap())), ..ReadRequest::default() };
             let mut cursor = engine.reader().events(request).await.unwrap();
             let records = loop {
                 match cursor.next().await.unwrap() {

@@ -19,7 +19,7 @@ use crate::seams_only::run_with_client;
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-struct DistantNode(Arc<LocalNode>);
+struct DelayedNode(Arc<LocalNode>);
 
 macro_rules! delayed {
     ($($name:ident($request:ident) -> $response:ty;)+) => {$(
@@ -30,7 +30,7 @@ macro_rules! delayed {
     )+};
 }
 
-impl LedgerApi for DistantNode {
+impl LedgerApi for DelayedNode {
     delayed! {
         submit(SubmitRequest) -> wire::SubmitResponse;
         get_transaction(GetTransactionRequest) -> wire::TransactionStatus;
@@ -74,7 +74,7 @@ fn issue_of_new_asset(number: u64) -> SettlementRecord {
 #[test]
 fn a_listing_of_unsolicited_assets_takes_a_few_round_trips() {
     let ledger = LocalLedger::new("desk");
-    let client = || ledger.client_builder().node(Arc::new(DistantNode(ledger.node()))).connect().unwrap();
+    let client = || ledger.client_builder().node(Arc::new(DelayedNode(ledger.node()))).connect().unwrap();
     run_with_client(client, &MemoryDisk::default(), async |engine| {
         let (records, started) = (Vec::from_iter((0..300).map(issue_of_new_asset)), Instant::now());
         assert_eq!(engine.presenter().views(&records, None).await.unwrap().len(), 300);

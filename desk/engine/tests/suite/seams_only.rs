@@ -15,12 +15,12 @@ use desk_engine::{
 use futures::{TryStreamExt, stream};
 use ledger::Party;
 
-const FILE: &str = "action,reference,party,counterparty,deliver\npay,P,alice,bob,10 USD\n";
+const TRADE_FILE: &str = "action,reference,party,counterparty,deliver\npay,P,alice,bob,10 USD\n";
 
 #[derive(Debug)]
-struct AlicesKey;
+struct SingleKeyService;
 
-impl KeyService for AlicesKey {
+impl KeyService for SingleKeyService {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let signer: Arc<dyn Signer> = Arc::new(Key::from_seed([1; 32]));
         Ok(BTreeMap::from([("alice".to_owned(), signer)]))
@@ -49,7 +49,7 @@ pub(crate) fn run_with_client<T>(
             disk: Arc::new(disk.clone()),
             // nothing can be created below this path on a real disk
             data_dir: "/dev/null/desk".into(),
-            keys: Arc::new(AlicesKey),
+            keys: Arc::new(SingleKeyService),
             address_book: "/dev/null/address-book.toml".into(),
             strategies: StrategyChoice { usual: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
             new_journal: false,
@@ -110,7 +110,7 @@ fn an_engine_reopened_on_a_disk_in_memory_answers_a_repeated_reference_without_p
         let other = settle(engine, InstructionAction::Pay, "P", "11 USD").await;
         assert!(matches!(other, Err(EngineError::ReferenceTaken(_))), "{other:?}");
 
-        let file = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(FILE))])).await.unwrap();
+        let file = engine.spool().receive(stream::iter([Ok::<_, Infallible>(Bytes::from(TRADE_FILE))])).await.unwrap();
         let run = engine.files().run(Arc::new(KeyOwner), file, FileOptions::default()).await.unwrap();
         let reports: Vec<_> = run.reports.try_collect().await.unwrap();
         assert_eq!((reports.len(), reports[0].status), (1, LineStatus::Settled), "{reports:?}");

@@ -6,15 +6,15 @@ use super::instruction::{COMMON_ID, FACE_AMOUNT, MOVEMENT, PAYMENT, TOKEN_UNITS}
 use super::messages::{CANCELLATION, IsoMessage};
 use crate::date::CalendarDay;
 use crate::line::WrittenAmount;
-use crate::mapping::TableReading;
-use crate::outcome::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference};
+use crate::mapping::ReadingReport;
+use crate::outcome::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference};
 
 /// The lengths of the schema's `Max35Text`, `Max210Text` and `Max350Text`.
 pub(super) const ID_CHARACTERS_MAX: usize = 35;
 const REASON_CHARACTERS_MAX: usize = 210;
 pub(super) const DETAILS_CHARACTERS_MAX: usize = 350;
 /// The warning about a possible duplicate. It is short enough to share an element with a transaction id.
-const MAY_REPEAT: &str =
+const DUPLICATE_WARNING: &str =
     ". WARNING: the ledger has pruned references, and this one may have settled before. Check your own books";
 const CODE_CHARACTERS_MAX: usize = 4;
 /// The maximum number of digits in the schema's amounts and units.
@@ -23,7 +23,7 @@ pub(super) const AMOUNT_DECIMALS_MAX: usize = 5;
 
 /// Returns the start of a response file. Several messages are wrapped in a non-standard root element. The list of
 /// elements read goes in an XML comment, because the standard has no field for it.
-pub(crate) fn answer_start(messages: u64, reading: Option<&TableReading>) -> String {
+pub(crate) fn answer_start(messages: u64, reading: Option<&ReadingReport>) -> String {
     let comment = reading.map(|reading| format!("<!-- {reading} -->\n")).unwrap_or_default();
     let root = if messages == 1 { "" } else { "<Messages>\n" };
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{comment}{root}")
@@ -82,36 +82,36 @@ impl IsoMessage {
             // Omit the instruction's id, which would report it as rejected although it can still settle.
             return nested("TxId/AcctOwnrTxId", "NONREF") + &reason("PrcgSts/Rjctd/Rsn", "OTHR");
         }
-        if let Some(KeptOutcome { status, is_matched, is_counterpartys }) = outcome.kept {
+        if let Some(QueuedOutcome { status, is_matched, is_counterpartys }) = outcome.kept {
             let matching = match (is_matched, outcome.reason) {
                 (None, _) => String::new(),
                 (Some(true), _) => nested("MtchgSts/Mtchd", ""),
-                (Some(false), Some(LineReason::Differs(difference))) => unmatched(code_of(difference)),
+                (Some(false), Some(LineReason::Mismatch(difference))) => unmatched(code_of(difference)),
                 (Some(false), Some(LineReason::OtherReference)) => unmatched("IIND"),
                 (Some(false), _) => unmatched("CMIS"),
             };
             let waits = |code| format!("{accepted}{matching}{}", pending(code));
             return identification
                 + &match (status, is_counterpartys) {
-                    (KeptStatus::AwaitingApproval, false) => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
-                    (KeptStatus::OnHold, false) => waits("PREA"),
-                    (KeptStatus::AwaitingApproval | KeptStatus::OnHold, true) => waits("PRCY"),
-                    (KeptStatus::NotDue, _) => waits("FUTU"),
-                    (KeptStatus::Unmatched, _) => format!("{accepted}{matching}"),
-                    (KeptStatus::LackingFunds, false) => waits(by_direction("LACK", "MONY")),
-                    (KeptStatus::LackingFunds, true) => waits(by_direction("CMON", "CLAC")),
-                    (KeptStatus::Settling, _) => waits("OTHR"),
-                    (KeptStatus::Cancelled, _) => reason("PrcgSts/Canc/Rsn", "CANI"),
-                    (KeptStatus::Expired, _) => reason("PrcgSts/Canc/Rsn", "CANS"),
+                    (QueuedStatus::AwaitingApproval, false) => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
+                    (QueuedStatus::OnHold, false) => waits("PREA"),
+                    (QueuedStatus::AwaitingApproval | QueuedStatus::OnHold, true) => waits("PRCY"),
+                    (QueuedStatus::NotDue, _) => waits("FUTU"),
+                    (QueuedStatus::Unmatched, _) => format!("{accepted}{matching}"),
+                    (QueuedStatus::InsufficientFunds, false) => waits(by_direction("LACK", "MONY")),
+                    (QueuedStatus::InsufficientFunds, true) => waits(by_direction("CMON", "CLAC")),
+                    (QueuedStatus::Settling, _) => waits("OTHR"),
+                    (QueuedStatus::Cancelled, _) => reason("PrcgSts/Canc/Rsn", "CANI"),
+                    (QueuedStatus::Expired, _) => reason("PrcgSts/Canc/Rsn", "CANS"),
                 };
         }
         let status = match (outcome.status, outcome.reason) {
             // The standard has no status code for a dry run.
             (LineStatus::Understood | LineStatus::Settled, _) => proprietary("DRYR"),
             (LineStatus::Failed, _) if outcome.is_unknown => reason("PrcgSts/PdgPrcg/Rsn", "OTHR"),
-            (_, Some(LineReason::Lacks)) => pending(by_direction("LACK", "MONY")),
-            (_, Some(LineReason::CounterpartyLacks)) => accepted + &pending(by_direction("CMON", "CLAC")),
-            (_, Some(LineReason::Differs(difference))) => unmatched(code_of(difference)),
+            (_, Some(LineReason::PartyInsufficientFunds)) => pending(by_direction("LACK", "MONY")),
+            (_, Some(LineReason::CounterpartyInsufficientFunds)) => accepted + &pending(by_direction("CMON", "CLAC")),
+            (_, Some(LineReason::Mismatch(difference))) => unmatched(code_of(difference)),
             (LineStatus::Open, Some(LineReason::OtherReference)) => {
                 let reasons = reason("Rsn", "IIND") + &nested("Rsn/Cd/Cd", "CMIS");
                 accepted + &nested("MtchgSts/Umtchd", &reasons)
@@ -136,7 +136,7 @@ impl IsoMessage {
         let [securities, cash] = self.settled_legs(outcome);
         let amount = cash.as_ref().and_then(|cash| self.settled_amount(cash));
         let unwritten = cash.filter(|_| amount.is_none()).map(|cash| format!(", against {cash}")).unwrap_or_default();
-        let warning = if outcome.may_repeat { MAY_REPEAT } else { "" };
+        let warning = if outcome.may_repeat { DUPLICATE_WARNING } else { "" };
         // A transaction id is too long for the standard's id elements, so it goes in the additional details.
         let details = match &outcome.transaction {
             Some((id, time)) => {

@@ -3,7 +3,7 @@
 use super::instruction::sides;
 use super::messages::IsoMessage;
 use crate::fault::LineFault;
-use crate::line::{CancelledInstruction, FileLine, LineDue, LineOrder, NamedThing, WrittenAmount};
+use crate::line::{CancelledInstruction, FileLine, LineDue, LineOrder, NameRole, WrittenAmount};
 
 const MOVEMENT: &str = "AcctOwnrTxId/SctiesSttlmTxId/SctiesMvmntTp";
 
@@ -21,10 +21,10 @@ impl IsoMessage {
         };
         if let Some(keys) = &mut line.message {
             let places = [
-                ("AcctOwnr", NamedThing::Party),
-                (&own, NamedThing::Party),
-                (&other, NamedThing::Counterparty),
-                ("", NamedThing::Party),
+                ("AcctOwnr", NameRole::Party),
+                (&own, NameRole::Party),
+                (&other, NameRole::Counterparty),
+                ("", NameRole::Party),
             ];
             (keys.further_names, keys.account) = (self.names_at(&places), self.account(""));
             keys.cancelled = Some(Box::new(CancelledInstruction { party, ..stated }));

@@ -5,7 +5,7 @@ use crate::conventions::Conventions;
 use crate::date::{self, CalendarDay};
 use crate::fault::{LineFault, quoted};
 use crate::line::{
-    FileLine, FurtherName, KeptTerms, LineDue, LineOrder, MessageKeys, NamedThing, TradeScope, WrittenAmount,
+    AdditionalName, FileLine, LineDue, LineOrder, MessageKeys, NameRole, QueuedTerms, TradeScope, WrittenAmount,
     WrittenInstruction, WrittenTrade,
 };
 use crate::number;
@@ -14,15 +14,15 @@ pub(super) const COMMON_ID: &str = "SttlmTpAndAddtlParams/CmonId";
 pub(super) const MOVEMENT: &str = "SttlmTpAndAddtlParams/SctiesMvmntTp";
 pub(super) const PAYMENT: &str = "SttlmTpAndAddtlParams/Pmt";
 pub(super) const CURRENCY: &str = "SttlmAmt/Amt/@Ccy";
-pub(super) const QUANTITIES: [&str; 3] = ["QtyAndAcctDtls/SttlmQty/Qty/Unit", FACE_AMOUNT, TOKEN_UNITS];
+pub(super) const QUANTITY_PATHS: [&str; 3] = ["QtyAndAcctDtls/SttlmQty/Qty/Unit", FACE_AMOUNT, TOKEN_UNITS];
 pub(super) const FACE_AMOUNT: &str = "QtyAndAcctDtls/SttlmQty/Qty/FaceAmt";
 pub(super) const TOKEN_UNITS: &str = "QtyAndAcctDtls/SttlmQty/Qty/DgtlTknUnit";
-const HOLD: &str = "SttlmParams/HldInd/Ind";
+const HOLD_PATH: &str = "SttlmParams/HldInd/Ind";
 /// The paths of a party's identification, relative to the party's element.
-const PARTY_NAMES: [&str; 3] = ["/Id/AnyBIC", "/Id/PrtryId/Id", "/Id/NmAndAdr/Nm"];
+const PARTY_NAME_PATHS: [&str; 3] = ["/Id/AnyBIC", "/Id/PrtryId/Id", "/Id/NmAndAdr/Nm"];
 /// The relative paths of other identifiers that may name a party, such as its LEI or accounts.
-const ACCOUNTS: [&str; 4] = ["/LEI", "/SfkpgAcct/Id", "/CshAcct/IBAN", "/CshAcct/Prtry"];
-const WALLET: &str = "/BlckChainAdrOrWllt/Id";
+const ACCOUNT_PATHS: [&str; 4] = ["/LEI", "/SfkpgAcct/Id", "/CshAcct/IBAN", "/CshAcct/Prtry"];
+const WALLET_PATH: &str = "/BlckChainAdrOrWllt/Id";
 
 impl IsoMessage {
     pub(crate) fn line(&self, conventions: &mut Conventions) -> FileLine {
@@ -79,7 +79,7 @@ impl IsoMessage {
             due: due.unwrap_or(LineDue::Now),
             order,
             message: keys,
-            kept: KeptTerms { date, instant, ..KeptTerms::default() },
+            kept: QueuedTerms { date, instant, ..QueuedTerms::default() },
         }
     }
 
@@ -104,7 +104,7 @@ impl IsoMessage {
             due,
             order,
             message,
-            kept: KeptTerms::default(),
+            kept: QueuedTerms::default(),
         }
     }
 
@@ -188,10 +188,10 @@ impl IsoMessage {
             ));
         }
         if self.has("SttlmParams/HldInd") {
-            match self.required(HOLD)? {
+            match self.required(HOLD_PATH)? {
                 "true" | "1" => return Ok(LineDue::Held),
                 "false" | "0" => {}
-                other => return Err(LineFault::new(HOLD, format!("{} is neither true nor false", quoted(other)))),
+                other => return Err(LineFault::new(HOLD_PATH, format!("{} is neither true nor false", quoted(other)))),
             }
         }
         Ok(match instant {
@@ -217,21 +217,21 @@ impl IsoMessage {
     }
 
     pub(super) fn party(&self, path: &str) -> Option<&str> {
-        let names_it = |below: &str| PARTY_NAMES.contains(&below);
+        let names_it = |below: &str| PARTY_NAME_PATHS.contains(&below);
         let found = self.elements.iter().find(|it| it.path.strip_prefix(path).is_some_and(names_it));
         found.map(|it| it.text.as_str()).filter(|name| !name.is_empty())
     }
 
     /// Collects every value that identifies a party, one of its accounts, or the security.
-    fn further_names(&self) -> Vec<FurtherName> {
+    fn further_names(&self) -> Vec<AdditionalName> {
         let delivers = self.first(MOVEMENT) == Some("DELI");
-        let ([own, other], parties) = (sides(delivers), [NamedThing::Party, NamedThing::Counterparty]);
+        let ([own, other], parties) = (sides(delivers), [NameRole::Party, NameRole::Counterparty]);
         let [paid, pays] = if delivers { parties } else { [parties[1], parties[0]] };
         let places = [
-            ("QtyAndAcctDtls/AcctOwnr", NamedThing::Party),
-            ("QtyAndAcctDtls", NamedThing::Party),
-            (own, NamedThing::Party),
-            (other, NamedThing::Counterparty),
+            ("QtyAndAcctDtls/AcctOwnr", NameRole::Party),
+            ("QtyAndAcctDtls", NameRole::Party),
+            (own, NameRole::Party),
+            (other, NameRole::Counterparty),
             ("CshPties/Cdtr", paid),
             ("CshPties/Dbtr", pays),
         ];
@@ -247,18 +247,18 @@ impl IsoMessage {
     }
 
     /// Collects the party identifiers under the given paths, and the security's identifiers.
-    pub(super) fn names_at(&self, places: &[(&str, NamedThing)]) -> Vec<FurtherName> {
+    pub(super) fn names_at(&self, places: &[(&str, NameRole)]) -> Vec<AdditionalName> {
         let meaning = |path: &str| {
             let (below, thing) = places.iter().find_map(|(place, thing)| Some((path.strip_prefix(place)?, *thing)))?;
             let below = &*format!("/{}", below.trim_start_matches('/'));
-            let is_name = PARTY_NAMES.contains(&below);
-            let must_be_known = below == WALLET || (is_name && path.starts_with("CshPties"));
-            (is_name || must_be_known || ACCOUNTS.contains(&below)).then_some((thing, must_be_known))
+            let is_name = PARTY_NAME_PATHS.contains(&below);
+            let must_be_known = below == WALLET_PATH || (is_name && path.starts_with("CshPties"));
+            (is_name || must_be_known || ACCOUNT_PATHS.contains(&below)).then_some((thing, must_be_known))
         };
         let named = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
-            let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((NamedThing::Security, false));
+            let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((NameRole::Security, false));
             let (thing, must_be_known) = security.or_else(|| meaning(&it.path))?;
-            Some(FurtherName { field: it.path.clone(), name: it.text.clone(), thing, must_be_known })
+            Some(AdditionalName { field: it.path.clone(), name: it.text.clone(), thing, must_be_known })
         });
         named.collect()
     }
@@ -280,7 +280,7 @@ impl IsoMessage {
     }
 
     pub(super) fn quantity_path(&self) -> &'static str {
-        QUANTITIES.into_iter().find(|path| self.has(path)).unwrap_or(QUANTITIES[0])
+        QUANTITY_PATHS.into_iter().find(|path| self.has(path)).unwrap_or(QUANTITY_PATHS[0])
     }
 
     pub(super) fn required(&self, path: &str) -> Result<&str, LineFault> {

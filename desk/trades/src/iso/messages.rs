@@ -8,9 +8,9 @@ use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::{BytesRef, BytesStart, Event};
 use quick_xml::name::ResolveResult;
 
-use super::shape::MetElements;
+use super::shape::SeenElements;
 use crate::fault::{LineFault, UnreadableFile};
-use crate::mapping::TableReading;
+use crate::mapping::ReadingReport;
 use crate::text::TextReader;
 
 pub(super) const INSTRUCTION: &str = "SctiesSttlmTxInstr";
@@ -57,7 +57,7 @@ pub(crate) struct IsoMessages<R> {
     reader: NsReader<TextReader<R>>,
     buffer: Vec<u8>,
     open: Vec<OpenElement>,
-    met: MetElements,
+    met: SeenElements,
     header: Option<BusinessHeader>,
     /// The line of the first business header that marks a message as a copy.
     first_copy: Option<u64>,
@@ -83,7 +83,7 @@ struct BusinessHeader {
 }
 
 /// A simplified XML parser event.
-enum XmlStep {
+enum XmlEvent {
     Opened { attributes: Vec<(String, String)> },
     Text(String),
     Closed(Option<OpenElement>),
@@ -98,7 +98,7 @@ impl<R: Read> IsoMessages<R> {
             reader,
             buffer: Vec::new(),
             open: Vec::new(),
-            met: MetElements::default(),
+            met: SeenElements::default(),
             header: None,
             first_copy: None,
             first_unused_header: None,
@@ -110,10 +110,10 @@ impl<R: Read> IsoMessages<R> {
         let message = loop {
             self.reader.get_mut().budget_bytes = MESSAGE_BYTES_MAX;
             match (self.step()?, self.open.as_slice()) {
-                (XmlStep::End, _) => return self.replace_header(None).map(|()| None),
-                (XmlStep::Opened { .. }, [.., element]) if element.name == "AppHdr" => self.read_header()?,
-                (XmlStep::Opened { .. }, open) if begins_message(open) => break self.message()?,
-                (XmlStep::Closed(Some(closed)), open) => {
+                (XmlEvent::End, _) => return self.replace_header(None).map(|()| None),
+                (XmlEvent::Opened { .. }, [.., element]) if element.name == "AppHdr" => self.read_header()?,
+                (XmlEvent::Opened { .. }, open) if begins_message(open) => break self.message()?,
+                (XmlEvent::Closed(Some(closed)), open) => {
                     if let Some(header) = self.header.as_mut().filter(|it| it.depth > Some(open.len())) {
                         header.depth = None;
                     }
@@ -139,7 +139,7 @@ impl<R: Read> IsoMessages<R> {
     }
 
     /// Returns which elements of the messages so far were read and which were ignored.
-    pub(crate) fn reading(&self) -> TableReading {
+    pub(crate) fn reading(&self) -> ReadingReport {
         self.met.reading()
     }
 
@@ -180,7 +180,7 @@ impl<R: Read> IsoMessages<R> {
         let (mut elements, mut around) = (Vec::<IsoElement>::new(), Vec::<usize>::new());
         while self.open.len() >= outside {
             match (self.step()?, self.open.last()) {
-                (XmlStep::Opened { attributes }, Some(opened)) => {
+                (XmlEvent::Opened { attributes }, Some(opened)) => {
                     // `AnyBIC` was called `BICOrBEI` before 2019.
                     let name = if opened.name == "BICOrBEI" { "AnyBIC" } else { &opened.name };
                     let path =
@@ -201,7 +201,9 @@ impl<R: Read> IsoMessages<R> {
                     elements.push(IsoElement { path, depth, text: String::new(), is_foreign });
                     elements.extend(attributes);
                 }
-                (XmlStep::Text(more), _) => around.last().into_iter().for_each(|at| elements[*at].text.push_str(&more)),
+                (XmlEvent::Text(more), _) => {
+                    around.last().into_iter().for_each(|at| elements[*at].text.push_str(&more))
+                }
                 _ => drop(around.pop()),
             }
         }
@@ -215,7 +217,7 @@ impl<R: Read> IsoMessages<R> {
         Ok(IsoMessage { line, name, namespace, elements, copy: None, fault: None })
     }
 
-    fn step(&mut self) -> Result<XmlStep, UnreadableFile> {
+    fn step(&mut self) -> Result<XmlEvent, UnreadableFile> {
         self.buffer.clear();
         let event = self.reader.read_event_into(&mut self.buffer);
         let line = self.reader.get_ref().line();
@@ -235,12 +237,12 @@ impl<R: Read> IsoMessages<R> {
                 let namespace = inherited.map_or_else(|| Arc::from(&*namespace), Arc::clone);
                 let name = String::from_utf8_lossy(name.as_ref()).into_owned();
                 self.open.push(OpenElement { name, namespace, line, has_message: false });
-                XmlStep::Opened { attributes: attributes_of(&tag).map_err(|fault| unreadable(line, fault))? }
+                XmlEvent::Opened { attributes: attributes_of(&tag).map_err(|fault| unreadable(line, fault))? }
             }
-            Event::End(_) => XmlStep::Closed(self.open.pop()),
-            Event::Text(text) => XmlStep::Text(String::from_utf8_lossy(&text).into_owned()),
-            Event::CData(text) => XmlStep::Text(String::from_utf8_lossy(&text).into_owned()),
-            Event::GeneralRef(name) => XmlStep::Text(
+            Event::End(_) => XmlEvent::Closed(self.open.pop()),
+            Event::Text(text) => XmlEvent::Text(String::from_utf8_lossy(&text).into_owned()),
+            Event::CData(text) => XmlEvent::Text(String::from_utf8_lossy(&text).into_owned()),
+            Event::GeneralRef(name) => XmlEvent::Text(
                 resolve_entity(&name).ok_or_else(|| error("an entity is not one of the five that XML defines"))?,
             ),
             Event::DocType(_) => {
@@ -248,8 +250,8 @@ impl<R: Read> IsoMessages<R> {
                     "the file has a DOCTYPE, which ISO 20022 does not use: remove it, or save a sheet as CSV",
                 ));
             }
-            Event::Comment(_) | Event::Decl(_) | Event::PI(_) => XmlStep::Text(String::new()),
-            Event::Eof if self.open.is_empty() => XmlStep::End,
+            Event::Comment(_) | Event::Decl(_) | Event::PI(_) => XmlEvent::Text(String::new()),
+            Event::Eof if self.open.is_empty() => XmlEvent::End,
             Event::Eof => return Err(error("the file ends inside an element: it is truncated")),
         })
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use super::messages::{CANCELLATION, INSTRUCTION, IsoElement};
 use super::treatments::{self, ElementTreatment, Treatments};
 use crate::fault::{LineFault, quoted};
-use crate::mapping::TableReading;
+use crate::mapping::ReadingReport;
 
-const GROUPS: &str = include_str!("shape.txt");
+const ELEMENT_GROUPS: &str = include_str!("shape.txt");
 
 /// The ISO 20022 elements seen in a file so far, indexed by schema and path.
 #[derive(Debug, Default)]
-pub(super) struct MetElements(BTreeMap<&'static str, BTreeMap<String, KnownElement>>);
+pub(super) struct SeenElements(BTreeMap<&'static str, BTreeMap<String, KnownElement>>);
 
 /// An element or attribute that the schema defines at a particular path.
 #[derive(Debug, Clone, Copy)]
@@ -22,13 +22,13 @@ struct KnownElement {
     members: &'static str,
 }
 
-impl MetElements {
+impl SeenElements {
     /// Validates the elements of an instruction or a cancellation, and fails at the first unknown or unsupported
     /// element.
     pub(super) fn judge(&mut self, message: &str, elements: &[IsoElement]) -> Result<(), LineFault> {
         let (schema, root, treatments) = match message {
-            INSTRUCTION => ("sese.023.001.11", "instruction", treatments::OF_INSTRUCTION),
-            CANCELLATION => ("sese.020.001.07", "cancellation", treatments::OF_CANCELLATION),
+            INSTRUCTION => ("sese.023.001.11", "instruction", treatments::INSTRUCTION_TREATMENTS),
+            CANCELLATION => ("sese.020.001.07", "cancellation", treatments::CANCELLATION_TREATMENTS),
             _ => return Ok(()),
         };
         let met = self.0.entry(schema).or_default();
@@ -57,13 +57,13 @@ impl MetElements {
     }
 
     /// Lists the elements that contain a value, divided into those that were read and those that were ignored.
-    pub(super) fn reading(&self) -> TableReading {
-        let mut reading = TableReading { is_of_elements: true, ..TableReading::default() };
+    pub(super) fn reading(&self) -> ReadingReport {
+        let mut reading = ReadingReport { is_of_elements: true, ..ReadingReport::default() };
         for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {
             match known.treatment {
                 ElementTreatment::Read(meaning) => reading.read.push((path.clone(), meaning)),
-                ElementTreatment::HarmlessIf(..) => reading.read.push((path.clone(), "condition")),
-                ElementTreatment::Harmless(why) => reading.not_read.push(format!("{path} ({why})")),
+                ElementTreatment::IgnoredIf(..) => reading.read.push((path.clone(), "condition")),
+                ElementTreatment::Ignored(why) => reading.not_read.push(format!("{path} ({why})")),
                 ElementTreatment::Refused(_) => {}
             }
         }
@@ -107,15 +107,15 @@ impl KnownElement {
                 Err(format!("contains the text {} where child elements are expected", quoted(&element.text)))
             }
             ElementTreatment::Refused(why) => Err(why.to_owned()),
-            ElementTreatment::HarmlessIf(values, why) if !values.split_whitespace().any(|it| it == element.text) => {
+            ElementTreatment::IgnoredIf(values, why) if !values.split_whitespace().any(|it| it == element.text) => {
                 Err(format!("{} {why}", quoted(&element.text)))
             }
-            ElementTreatment::Read(_) | ElementTreatment::Harmless(_) | ElementTreatment::HarmlessIf(..) => Ok(()),
+            ElementTreatment::Read(_) | ElementTreatment::Ignored(_) | ElementTreatment::IgnoredIf(..) => Ok(()),
         }
     }
 }
 
 fn members_of(group: &str) -> &'static str {
-    let mut groups = GROUPS.lines().filter_map(|line| line.split_once(" = "));
+    let mut groups = ELEMENT_GROUPS.lines().filter_map(|line| line.split_once(" = "));
     groups.find(|(name, _)| *name == group).map_or("", |(_, members)| members)
 }

@@ -9,106 +9,118 @@ use super::columns::TableColumn::{
 };
 use super::columns::{ColumnHeading, ValueForm};
 use super::facts::RowFacts;
-use super::figures::{Figure, RowFigures};
+use super::figures::{NumericCell, RowFigures};
 use super::later_dates::is_period;
 use super::layout::RowShape;
 use super::status::{
     RowStatus, flag, is_buy, is_dash, is_debit, is_marked_debit, is_objection, is_ordinary_kind, is_stopping_remark,
 };
-use super::titles::{MINOR_UNITS, THOUSANDS};
-use super::unmapped_columns::{ColumnTopic, OWNERS, UnreadColumn};
+use super::titles::{MINOR_UNITS, THOUSANDS_WORDS};
+use super::unmapped_columns::{ColumnTopic, OWNER_WORDS, UnmappedColumn};
 use super::words::{WordList, key_of, words_of};
 use crate::decimal::Decimal;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
 
 /// Headings of amount columns in which zero means that nothing is left to settle.
-const LEFT_TO_SETTLE: WordList = WordList("open remaining unsettled outstanding pending due payable net total settl*");
-const SETTLING: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
+const OUTSTANDING_AMOUNT_HEADINGS: WordList =
+    WordList("open remaining unsettled outstanding pending due payable net total settl*");
+const SETTLEMENT_HEADINGS: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
 /// Headings of currency columns that apply to something other than the settlement amount.
-const OF_OTHER_NUMBERS: WordList = WordList("price fee commission base report* *kurs prix precio");
+const OTHER_CURRENCY_HEADINGS: WordList = WordList("price fee commission base report* *kurs prix precio");
 const ONE: Decimal = Decimal::whole(1);
 
 /// Why a value raises a question, and the meanings that its column may have.
-pub(super) type Doubt = (&'static str, &'static [&'static str]);
+pub(super) type Ambiguity = (&'static str, &'static [&'static str]);
 
-pub(super) const LATER: Doubt = ("may be a later settlement date", &["settlement_date"]);
-pub(super) const DIFFERS: Doubt = ("disagrees with another column, although the two mean the same", &[]);
-const OTHER_REFERENCE: Doubt = (
+pub(super) const LATER_SETTLEMENT_DATE: Ambiguity = ("may be a later settlement date", &["settlement_date"]);
+pub(super) const DUPLICATE_COLUMN_DIFFERS: Ambiguity =
+    ("disagrees with another column, although the two mean the same", &[]);
+const OTHER_REFERENCE: Ambiguity = (
     "differs from the reference that is read. Always choose the same column, because a row sent under two \
      references settles twice",
     &["ignore", "reference"],
 );
-const CONTRADICTS: Doubt = ("may contradict the columns that are read", &[]);
-const STOPS: Doubt = ("may mean that the row is not to be settled", &[]);
-const OTHER_STATUS: Doubt = (STOPS.0, &["status"]);
-const IS_SET: Doubt = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
-const REPLACES: Doubt = ("may mean that the row replaces an earlier one", &[]);
-const OTHER_KIND: Doubt = ("may mean that the row is not an ordinary trade or payment", &[]);
-const FOREIGN: Doubt = ("may be a status in an unrecognised language", &["ignore", "status"]);
-const UNKNOWN: Doubt = ("is a spreadsheet error, so its intended value is unknown", &[]);
-const OWN_PARTY: Doubt = ("may be the party that the row belongs to", &["party"]);
-const OTHER_PARTY: Doubt = ("may be a party other than the row's parties", &["party", "counterparty"]);
-const OTHER_ASSET: Doubt = ("may be an asset other than the row's assets", &["security", "currency"]);
-const OTHER_CURRENCY: Doubt = ("may be the currency of the amount or the price", &["currency"]);
-const OTHER_AMOUNT: Doubt = ("is not the amount that would settle", &["net_amount"]);
-pub(super) const OTHER_NUMBER: Doubt = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
-const FAR_NUMBER: Doubt = (OTHER_AMOUNT.0, &["ignore", "charge", "added_amount", "deducted_amount", "net_amount"]);
-const NOTHING_LEFT: Doubt = ("may mean that nothing is left to settle", &[]);
-const OTHER_QUANTITY: Doubt = ("is not the quantity that would settle", &["quantity"]);
-const OTHER_PRICE: Doubt = ("is not the price that would settle", &["price"]);
-const OTHER_DIRECTION: Doubt = ("may mean the opposite direction", &["debit_credit", "side"]);
-const CHARGE: Doubt =
+const MAY_CONTRADICT_ROW: Ambiguity = ("may contradict the columns that are read", &[]);
+const MAY_BLOCK_SETTLEMENT: Ambiguity = ("may mean that the row is not to be settled", &[]);
+const OTHER_STATUS: Ambiguity = (MAY_BLOCK_SETTLEMENT.0, &["status"]);
+const FLAG_IS_SET: Ambiguity = ("may mean that the row is not to be settled as a new one", &["hold", "cancelled"]);
+const MAY_REPLACE_EARLIER_ROW: Ambiguity = ("may mean that the row replaces an earlier one", &[]);
+const OTHER_KIND: Ambiguity = ("may mean that the row is not an ordinary trade or payment", &[]);
+const FOREIGN_LANGUAGE_STATUS: Ambiguity = ("may be a status in an unrecognised language", &["ignore", "status"]);
+const SPREADSHEET_ERROR: Ambiguity = ("is a spreadsheet error, so its intended value is unknown", &[]);
+const MAY_BE_ROW_OWNER: Ambiguity = ("may be the party that the row belongs to", &["party"]);
+const OTHER_PARTY: Ambiguity = ("may be a party other than the row's parties", &["party", "counterparty"]);
+const OTHER_ASSET: Ambiguity = ("may be an asset other than the row's assets", &["security", "currency"]);
+const OTHER_CURRENCY: Ambiguity = ("may be the currency of the amount or the price", &["currency"]);
+const OTHER_AMOUNT: Ambiguity = ("is not the amount that would settle", &["net_amount"]);
+pub(super) const OTHER_NUMBER: Ambiguity = (OTHER_AMOUNT.0, &["net_amount", "added_amount", "deducted_amount"]);
+const NUMBER_FAR_FROM_AMOUNT: Ambiguity =
+    (OTHER_AMOUNT.0, &["ignore", "charge", "added_amount", "deducted_amount", "net_amount"]);
+const NOTHING_LEFT_TO_SETTLE: Ambiguity = ("may mean that nothing is left to settle", &[]);
+const OTHER_QUANTITY: Ambiguity = ("is not the quantity that would settle", &["quantity"]);
+const OTHER_PRICE: Ambiguity = ("is not the price that would settle", &["price"]);
+const OTHER_DIRECTION: Ambiguity = ("may mean the opposite direction", &["debit_credit", "side"]);
+const POSSIBLE_CHARGE: Ambiguity =
     ("may not be part of the amount that would settle", &["charge", "added_amount", "deducted_amount"]);
 /// The ambiguity for accrued interest. Unlike a charge, interest is always paid by the buyer to the seller.
-const INTEREST: Doubt = (CHARGE.0, &["added_amount", "deducted_amount"]);
-const SCALE: Doubt = ("may change what the numbers of the row mean", &[]);
-const FACTOR: Doubt = (SCALE.0, &["price_factor"]);
+const POSSIBLE_ACCRUED_INTEREST: Ambiguity = (POSSIBLE_CHARGE.0, &["added_amount", "deducted_amount"]);
+const POSSIBLE_SCALE: Ambiguity = ("may change what the numbers of the row mean", &[]);
+const POSSIBLE_PRICE_FACTOR: Ambiguity = (POSSIBLE_SCALE.0, &["price_factor"]);
 
-fn unless(is_harmless: bool, doubt: Doubt) -> Option<Doubt> {
+fn unless(is_harmless: bool, doubt: Ambiguity) -> Option<Ambiguity> {
     (!is_harmless).then_some(doubt)
 }
 
 impl RowFacts<'_> {
-    pub(super) fn doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
+    pub(super) fn doubt(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         use ColumnTopic::Known;
         let (index, heading) = (column.index, &*self.layout.header[column.index]);
         let is_zero = || self.figure(index).is_some_and(|it| it.is(Decimal::ZERO));
         match column.topic {
             ColumnTopic::Flag => {
-                unless(flag(value) == Some(false) || RowStatus::of(value) == RowStatus::Agreed, IS_SET)
+                unless(flag(value) == Some(false) || RowStatus::of(value) == RowStatus::Agreed, FLAG_IS_SET)
             }
-            Known(SettlementDate | TradeDate) if self.is_later(value) == Some(true) => Some(LATER),
-            _ if !matches!(column.topic, Known(_)) && self.may_be_later(column, value) => Some(LATER),
-            ColumnTopic::Original => {
+            Known(SettlementDate | TradeDate) if self.is_later(value) == Some(true) => Some(LATER_SETTLEMENT_DATE),
+            _ if !matches!(column.topic, Known(_)) && self.may_be_later(column, value) => Some(LATER_SETTLEMENT_DATE),
+            ColumnTopic::OriginalReference => {
                 let is_own = self.layout.value(self.row, Reference) == Some(value);
-                unless(is_own || flag(value) == Some(false), REPLACES)
+                unless(is_own || flag(value) == Some(false), MAY_REPLACE_EARLIER_ROW)
             }
-            ColumnTopic::Kind => self.by_value(index, value).or_else(|| unless(is_ordinary_kind(value), OTHER_KIND)),
+            ColumnTopic::TransactionType => {
+                self.by_value(index, value).or_else(|| unless(is_ordinary_kind(value), OTHER_KIND))
+            }
             ColumnTopic::Quantity | Known(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
-                let is_other = column.topic == ColumnTopic::Amount && !LEFT_TO_SETTLE.is_in(heading);
-                unless(self.amounts.is_empty() || is_other || key_of(heading).contains("leaves"), NOTHING_LEFT)
+                let is_other = column.topic == ColumnTopic::Amount && !OUTSTANDING_AMOUNT_HEADINGS.is_in(heading);
+                unless(
+                    self.amounts.is_empty() || is_other || key_of(heading).contains("leaves"),
+                    NOTHING_LEFT_TO_SETTLE,
+                )
             }
             ColumnTopic::Approval => match flag(value) {
-                Some(is_set) => unless(is_set, STOPS),
-                None => unless(!is_objection(value), STOPS).or_else(|| self.direction_doubt(index, value)),
+                Some(is_set) => unless(is_set, MAY_BLOCK_SETTLEMENT),
+                None => {
+                    unless(!is_objection(value), MAY_BLOCK_SETTLEMENT).or_else(|| self.direction_doubt(index, value))
+                }
             },
             ColumnTopic::Status => unless(RowStatus::of(value) == RowStatus::Agreed, OTHER_STATUS),
             ColumnTopic::Version => {
                 let is_first = matches!(key_of(value).trim_start_matches(['v', '0']), "" | "1");
-                unless(is_first || self.figure(index).is_some_and(|it| it.is(ONE)), REPLACES)
+                unless(is_first || self.figure(index).is_some_and(|it| it.is(ONE)), MAY_REPLACE_EARLIER_ROW)
             }
             ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_doubt(index, value),
             ColumnTopic::Currency | Known(Currency) => self.currency_doubt(heading, value),
-            ColumnTopic::Scale if THOUSANDS.is_in(value) || matches!(value, "000" | "'000" | "k" | "K") => Some(SCALE),
-            ColumnTopic::Scale if self.counts_minor_units(heading, value) => Some(SCALE),
-            ColumnTopic::Scale => self.number_doubt(index, value, FACTOR, |row, it| {
+            ColumnTopic::Scale if THOUSANDS_WORDS.is_in(value) || matches!(value, "000" | "'000" | "k" | "K") => {
+                Some(POSSIBLE_SCALE)
+            }
+            ColumnTopic::Scale if self.counts_minor_units(heading, value) => Some(POSSIBLE_SCALE),
+            ColumnTopic::Scale => self.number_doubt(index, value, POSSIBLE_PRICE_FACTOR, |row, it| {
                 it.is(ONE) || (!row.is_computed && (row.price.is_some() || row.is_net))
             }),
             ColumnTopic::Charge => {
-                let doubt = self.number_doubt(index, value, CHARGE, |row, _| row.includes_charges())?;
+                let doubt = self.number_doubt(index, value, POSSIBLE_CHARGE, |row, _| row.includes_charges())?;
                 let is_interest = WordList("accrued* interes* interets *zins couru corrido").is_in(heading);
-                Some(if doubt == CHARGE && is_interest { INTEREST } else { doubt })
+                Some(if doubt == POSSIBLE_CHARGE && is_interest { POSSIBLE_ACCRUED_INTEREST } else { doubt })
             }
             ColumnTopic::Quantity | Known(Quantity) => self.number_doubt(index, value, OTHER_QUANTITY, |row, it| {
                 it.is(row.quantity.unwrap_or(row.cash)) && !(it.is_negative && self.pays == Some(true))
@@ -128,15 +140,20 @@ impl RowFacts<'_> {
             Known(Terms) => self.by_value(index, value),
             Known(known) if self.agrees(known, heading, value) => None,
             Known(Reference) => Some(OTHER_REFERENCE),
-            Known(known) => Some(if self.layout.all(known).next().is_some() { DIFFERS } else { CONTRADICTS }),
-            ColumnTopic::Name => self.name_doubt(value),
-            ColumnTopic::Remark | ColumnTopic::Harmless => unless(!is_stopping_remark(value), STOPS).or_else(|| {
-                is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
+            Known(known) => Some(if self.layout.all(known).next().is_some() {
+                DUPLICATE_COLUMN_DIFFERS
+            } else {
+                MAY_CONTRADICT_ROW
             }),
+            ColumnTopic::Name => self.name_doubt(value),
+            ColumnTopic::Remark | ColumnTopic::Irrelevant => unless(!is_stopping_remark(value), MAY_BLOCK_SETTLEMENT)
+                .or_else(|| {
+                    is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
+                }),
             ColumnTopic::BondTerm => None,
             // A `book` column usually names a trading book. Treat it as the owner only if the value looks like an
             // account name.
-            ColumnTopic::Unknown if key_of(heading) == "book" && OWNERS.is_in(value) => self.owner_doubt(value),
+            ColumnTopic::Unknown if key_of(heading) == "book" && OWNER_WORDS.is_in(value) => self.owner_doubt(value),
             ColumnTopic::Unknown if column.has_far_dates && self.is_later(value).is_some() => None,
             ColumnTopic::Unknown => self.by_value(index, value).or_else(|| {
                 let is_foreign = |text: &str| {
@@ -144,25 +161,28 @@ impl RowFacts<'_> {
                         it.is_alphabetic() && it >= '\u{370}' && !('\u{1e00}'..='\u{1eff}').contains(&it)
                     })
                 };
-                unless(!is_foreign(heading) || !is_foreign(value) || self.party(value).is_some(), FOREIGN)
+                unless(
+                    !is_foreign(heading) || !is_foreign(value) || self.party(value).is_some(),
+                    FOREIGN_LANGUAGE_STATUS,
+                )
             }),
         }
     }
 
     /// Checks a value by its content alone, for a column whose heading gives no hint.
-    fn by_value(&self, index: usize, value: &str) -> Option<Doubt> {
+    fn by_value(&self, index: usize, value: &str) -> Option<Ambiguity> {
         if value.starts_with('#') && number::damage(value).is_some() {
-            Some(UNKNOWN)
+            Some(SPREADSHEET_ERROR)
         } else if is_objection(value) {
             Some(OTHER_STATUS)
         } else if flag(value) == Some(true) && !matches!(value, "1" | "T") {
-            Some(IS_SET)
+            Some(FLAG_IS_SET)
         } else if self.direction_doubt(index, value).is_some() {
             Some(OTHER_DIRECTION)
         } else if self.is_later(value) == Some(true) || (is_period(value) && !self.has_date()) {
-            Some(LATER)
-        } else if THOUSANDS.has(&key_of(value)) || self.counts_minor_units(&self.layout.header[index], value) {
-            Some(SCALE)
+            Some(LATER_SETTLEMENT_DATE)
+        } else if THOUSANDS_WORDS.has(&key_of(value)) || self.counts_minor_units(&self.layout.header[index], value) {
+            Some(POSSIBLE_SCALE)
         } else {
             self.figure(index).and_then(|figure| self.figure_doubt(&figure)).or_else(|| self.name_doubt(value))
         }
@@ -176,7 +196,7 @@ impl RowFacts<'_> {
             && (MINOR_UNITS.has(&key_of(value)) || is_decimals())
     }
 
-    fn direction_doubt(&self, index: usize, value: &str) -> Option<Doubt> {
+    fn direction_doubt(&self, index: usize, value: &str) -> Option<Ambiguity> {
         let pays = self.pays.filter(|_| !self.layout.names_both_sides() && !self.amounts.is_empty())?;
         unless(self.direction(index, value) != Some(!pays), OTHER_DIRECTION)
     }
@@ -199,17 +219,17 @@ impl RowFacts<'_> {
         }
     }
 
-    fn date_doubt(&self, index: usize, value: &str) -> Option<Doubt> {
+    fn date_doubt(&self, index: usize, value: &str) -> Option<Ambiguity> {
         let is_time = value.contains(':') && value.len() <= "12:00:00 AM".len();
         match self.is_later(value) {
-            Some(is_later) => unless(!is_later, LATER),
+            Some(is_later) => unless(!is_later, LATER_SETTLEMENT_DATE),
             None if is_period(value) || (number::is_digits(value) && value.len() <= 3 && !number::is_zero(value)) => {
-                unless(self.has_date(), LATER)
+                unless(self.has_date(), LATER_SETTLEMENT_DATE)
             }
             None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
                 self.by_value(index, value)
             }
-            None => Some(LATER),
+            None => Some(LATER_SETTLEMENT_DATE),
         }
     }
 
@@ -218,9 +238,9 @@ impl RowFacts<'_> {
         &self,
         index: usize,
         value: &str,
-        doubt: Doubt,
-        is_harmless: impl Fn(&RowFigures<'_>, &Figure<'_>) -> bool,
-    ) -> Option<Doubt> {
+        doubt: Ambiguity,
+        is_harmless: impl Fn(&RowFigures<'_>, &NumericCell<'_>) -> bool,
+    ) -> Option<Ambiguity> {
         let Some(figure) = self.figure(index) else {
             let is_mangled = value.starts_with(|it: char| it.is_ascii_digit()) && self.is_later(value).is_none();
             return self.by_value(index, value).or(unless(!is_mangled || self.amounts.is_empty(), doubt));
@@ -229,21 +249,23 @@ impl RowFacts<'_> {
         unless(self.amounts.is_empty() || figure.is(Decimal::ZERO) || is_harmless, doubt)
     }
 
-    fn amount_doubt(&self, column: &UnreadColumn, value: &str) -> Option<Doubt> {
+    fn amount_doubt(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         let (index, name) = (column.index, &self.layout.header[column.index]);
         let is_negative = self.figure(index).is_some_and(|it| it.is_negative && !it.is(Decimal::ZERO));
         if is_negative && self.layout.shape() == RowShape::Payments {
             return Some(OTHER_DIRECTION);
         }
-        let is_gross = |row: &RowFigures<'_>, it: &Figure<'_>| it.readings.iter().any(|number| row.is_gross(*number));
+        let is_gross =
+            |row: &RowFigures<'_>, it: &NumericCell<'_>| it.readings.iter().any(|number| row.is_gross(*number));
         match ColumnHeading::of(index, name) {
             // A notional amount may be equal to the quantity.
             _ if column.topic == ColumnTopic::Gross => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
                 is_gross(row, it) || (!row.is_computed && row.quantity.is_some_and(|quantity| it.is(quantity)))
             }),
-            Some(known) if known.form != ValueForm::Net && self.layout.has(Amount) && self.layout.uses(Amount) => {
-                self.number_doubt(index, value, DIFFERS, |row, it| it.is(row.cash) || (row.is_net && is_gross(row, it)))
-            }
+            Some(known) if known.form != ValueForm::Net && self.layout.has(Amount) && self.layout.uses(Amount) => self
+                .number_doubt(index, value, DUPLICATE_COLUMN_DIFFERS, |row, it| {
+                    it.is(row.cash) || (row.is_net && is_gross(row, it))
+                }),
             Some(_) | None => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
                 it.is(row.cash) || (row.is_net && row.is_converted)
             }),
@@ -252,7 +274,7 @@ impl RowFacts<'_> {
 
     /// Checks whether a number in an unknown column may be an amount. An integer without a unit is assumed to be a
     /// code, and a percentage to be a rate.
-    fn figure_doubt(&self, figure: &Figure<'_>) -> Option<Doubt> {
+    fn figure_doubt(&self, figure: &NumericCell<'_>) -> Option<Ambiguity> {
         let is_asset = |unit: &str| {
             currency::is_currency(unit)
                 || (unit.starts_with('[') && unit.contains(currency::is_sign))
@@ -266,12 +288,14 @@ impl RowFacts<'_> {
         match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.is(number)) {
             true => unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
             false if self.figures.as_ref().is_some_and(|row| row.may_include(figure)) => None,
-            false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => Some(FAR_NUMBER),
+            false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => {
+                Some(NUMBER_FAR_FROM_AMOUNT)
+            }
             false => Some(OTHER_NUMBER),
         }
     }
 
-    fn name_doubt(&self, value: &str) -> Option<Doubt> {
+    fn name_doubt(&self, value: &str) -> Option<Ambiguity> {
         if self.parties.is_empty() {
             return None;
         }
@@ -284,15 +308,15 @@ impl RowFacts<'_> {
         )
     }
 
-    fn owner_doubt(&self, value: &str) -> Option<Doubt> {
+    fn owner_doubt(&self, value: &str) -> Option<Ambiguity> {
         let own = self.parties.first()?;
         if self.layout.names_both_sides() || self.layout.has(Party) || self.layout.has(Payer) {
             return self.name_doubt(value);
         }
-        unless(is_dash(value) || self.is_same_party(own, value), OWN_PARTY)
+        unless(is_dash(value) || self.is_same_party(own, value), MAY_BE_ROW_OWNER)
     }
 
-    fn currency_doubt(&self, heading: &str, value: &str) -> Option<Doubt> {
+    fn currency_doubt(&self, heading: &str, value: &str) -> Option<Ambiguity> {
         let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
             // The row may be invalid only because this column is not mapped as its currency.
             let has_other = self.amounts.is_empty() && (self.layout.has(Currency) || self.layout.has(Deliver));
@@ -304,10 +328,11 @@ impl RowFacts<'_> {
             Some(whole) => in_hundredths && currency::agrees(whole, &cash.asset),
             None => currency::agrees(value, &cash.asset),
         };
-        let is_settled = |column| self.layout.headings.get(&column).is_some_and(|it| SETTLING.is_in(&it.name));
-        let is_elsewhere = OF_OTHER_NUMBERS.is_in(heading) || (is_settled(Amount) && is_settled(Currency));
+        let is_settled =
+            |column| self.layout.headings.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.is_in(&it.name));
+        let is_elsewhere = OTHER_CURRENCY_HEADINGS.is_in(heading) || (is_settled(Amount) && is_settled(Currency));
         unless(
-            agrees || is_dash(value) || (!figures.is_computed && is_elsewhere && !SETTLING.is_in(heading)),
+            agrees || is_dash(value) || (!figures.is_computed && is_elsewhere && !SETTLEMENT_HEADINGS.is_in(heading)),
             OTHER_CURRENCY,
         )
     }
@@ -350,8 +375,8 @@ impl RowFacts<'_> {
             && named(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
     }
 
-    pub(super) fn figure(&self, index: usize) -> Option<Figure<'_>> {
-        Figure::of(self.row, index, self.conventions)
+    pub(super) fn figure(&self, index: usize) -> Option<NumericCell<'_>> {
+        NumericCell::of(self.row, index, self.conventions)
     }
 
     /// Whether a value is a currency or asset symbol. Case matters: `BOND` may be a symbol, but `Bond` is a kind of

@@ -12,7 +12,7 @@ use crate::fault::LineFault;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
 
-const TOO_LONG: &str = "results in an amount with too many digits";
+const TOO_MANY_DIGITS_MESSAGE: &str = "results in an amount with too many digits";
 
 impl<'a> RowReader<'a> {
     pub(super) fn amount(
@@ -23,7 +23,7 @@ impl<'a> RowReader<'a> {
         let (heading, value) = (self.heading(column)?, self.required(column)?);
         let (mut number, unit) = self.number(heading, value)?;
         if heading.form == ValueForm::Thousands {
-            number = number::product(&number, "1000", 0).ok_or_else(|| value.fault(TOO_LONG))?;
+            number = number::product(&number, "1000", 0).ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
         let asset = self.asset(heading, value, [unit, heading.unit.as_deref()], asset_column)?;
         Ok(WrittenAmount { number, asset })
@@ -61,12 +61,12 @@ impl<'a> RowReader<'a> {
                 _ => heading.column == Added,
             };
             let pair = Decimal::parse(&cash.number).zip(Decimal::parse(&charge));
-            let sum = match pair.ok_or_else(|| value.fault(TOO_LONG))? {
+            let sum = match pair.ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))? {
                 (sum, charge) if is_added => sum.plus(charge),
                 (sum, charge) if sum > charge => sum.distance(charge),
                 _ => return Err(value.fault("reduces the amount to zero or less")),
             };
-            let sum = sum.ok_or_else(|| value.fault(TOO_LONG))?.to_string();
+            let sum = sum.ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?.to_string();
             // The decimal point shows that the amount is not in minor units.
             let lacks_point = (cash.number.contains('.') || charge.contains('.')) && !sum.contains('.');
             cash.number = if lacks_point { sum + ".0" } else { sum };
@@ -79,7 +79,7 @@ impl<'a> RowReader<'a> {
         let (mut price, unit) = self.number(heading, value)?;
         let units = [unit, heading.unit.as_deref()];
         let is_percentage = units.contains(&Some("%")) || heading.form == ValueForm::Percent;
-        if !is_percentage && heading.form == ValueForm::Usual && self.heading(Quantity)?.is_face_value() {
+        if !is_percentage && heading.form == ValueForm::Plain && self.heading(Quantity)?.is_face_value() {
             let [percent, per_unit] = ["price_in_percent", "price_per_unit"].map(|it| layout.naming(heading.index, it));
             return Err(value.fault(&format!(
                 "may be a percentage of the face value: add a % sign, specify the amount, or answer \
@@ -89,7 +89,7 @@ impl<'a> RowReader<'a> {
         for heading in layout.all(Factor) {
             let factor = self.located(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
             let (number, None) = self.number(heading, factor)? else { return Err(factor.fault("is not a number")) };
-            price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_LONG))?;
+            price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
         let shift = if is_percentage || heading.form == ValueForm::Hundredths { 2 } else { 0 };
         Ok(WrittenAmount {

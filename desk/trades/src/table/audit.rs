@@ -1,7 +1,7 @@
 //! Raises a question about a column if one of its values could change the effect of a row. Cancelled and held rows are
 //! skipped.
 
-use super::ambiguity::{DIFFERS, LATER, OTHER_NUMBER};
+use super::ambiguity::{DUPLICATE_COLUMN_DIFFERS, LATER_SETTLEMENT_DATE, OTHER_NUMBER};
 use super::columns::TableColumn::{Price, Security, SettlementDate, TradeDate};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
@@ -19,8 +19,8 @@ use crate::line::LineDue;
 const QUESTIONS_MAX: usize = 100;
 /// A column of integers that is within this percentage of the cash amount in every row is treated as amounts, not
 /// codes.
-const FOLLOWS_PERCENT: u128 = 25;
-const PRICE_FORMS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
+const CASH_PROXIMITY_PERCENT: u128 = 25;
+const PRICE_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_in_hundredths"];
 
 impl TableLayout {
     /// Whether the table has any column that [`ColumnAudit`] needs to check.
@@ -44,7 +44,7 @@ pub(super) struct ColumnAudit<'a> {
 
 impl<'a> ColumnAudit<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
-        let may_follow = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Harmless);
+        let may_follow = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Irrelevant);
         let followers = layout.unread.iter().filter(|it| may_follow(it.topic) && !it.has_codes);
         Self {
             layout,
@@ -68,7 +68,7 @@ impl<'a> ColumnAudit<'a> {
             let value = row.value(column.index).filter(|_| self.is_open(column.index));
             if let Some((why, meanings)) = value.and_then(|value| facts.doubt(column, value)) {
                 let own = if let ColumnTopic::Known(known) = column.topic { Some(known.name()) } else { None };
-                let meanings = if why == DIFFERS.0 { own.as_slice() } else { meanings };
+                let meanings = if why == DUPLICATE_COLUMN_DIFFERS.0 { own.as_slice() } else { meanings };
                 self.ask(row, column.index, &format!("is not read, and {why}"), meanings);
             }
         }
@@ -95,7 +95,7 @@ impl<'a> ColumnAudit<'a> {
         let hundredth = facts.bare_price().and_then(|_| row.cash.shifted(-2));
         self.followers.retain_mut(|(index, asked)| {
             let Some(figure) = facts.figure(*index) else { return facts.row.value(*index).is_none() };
-            let follows = |cash: Decimal| cash >= Decimal::whole(100) && figure.is_near(cash, FOLLOWS_PERCENT);
+            let follows = |cash: Decimal| cash >= Decimal::whole(100) && figure.is_near(cash, CASH_PROXIMITY_PERCENT);
             let is_known = figure.is(row.cash) || row.is_net && figure.readings.iter().any(|it| row.is_gross(*it));
             let still_follows = follows(row.cash) || hundredth.is_some_and(follows);
             if still_follows && asked.is_none() && !is_known {
@@ -115,11 +115,11 @@ impl<'a> ColumnAudit<'a> {
             } else if facts.bare_price().is_some() && self.is_open(price.index) {
                 if facts.may_be_percentage(&self.bond_columns) {
                     let why = "may be in per cent or in hundredths, to judge by the rest of its row";
-                    self.ask(row, price.index, why, PRICE_FORMS);
+                    self.ask(row, price.index, why, PRICE_MEANINGS);
                 }
                 let why = "may be in per cent or in hundredths, as it is in a row that has an amount";
                 self.bare_price
-                    .get_or_insert_with(|| (price.index, layout.question(row, price.index, why, PRICE_FORMS)));
+                    .get_or_insert_with(|| (price.index, layout.question(row, price.index, why, PRICE_MEANINGS)));
             }
             self.shows_percentage |= figures.shows_percentage();
         }
@@ -127,7 +127,12 @@ impl<'a> ColumnAudit<'a> {
             && layout.value(row, SettlementDate).is_none()
             && row.value(traded.index).is_some_and(|value| facts.is_later(value) == Some(true))
         {
-            self.ask(row, traded.index, "is in the future, and the row has no settlement date", LATER.1);
+            self.ask(
+                row,
+                traded.index,
+                "is in the future, and the row has no settlement date",
+                LATER_SETTLEMENT_DATE.1,
+            );
         }
         let Some(chosen) = layout.all(Security).find(|it| Some(it.index) == security) else { return };
         let Some(name) = row.value(chosen.index).filter(|name| facts.asset(name).is_some()) else { return };
@@ -154,7 +159,7 @@ impl TableLayout {
     /// as the last choice if it is not already listed.
     pub(super) fn question(&self, row: &TableRow, index: usize, why: &str, meanings: &[&str]) -> FileQuestion {
         let value = row.value(index).unwrap_or_default();
-        let ignore = (meanings != PRICE_FORMS && !meanings.contains(&"ignore")).then_some("ignore");
+        let ignore = (meanings != PRICE_MEANINGS && !meanings.contains(&"ignore")).then_some("ignore");
         let readings = meanings.iter().copied().chain(ignore).filter_map(|meaning| match meaning {
             "ignore" => Some((self.naming(index, meaning), "ignore this column".to_owned())),
             _ => self.reading_as(index, meaning),

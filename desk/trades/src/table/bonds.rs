@@ -6,7 +6,7 @@ use super::columns::{ColumnHeading, ValueForm};
 use super::facts::RowFacts;
 use super::layout::TableLayout;
 use super::status::is_dash;
-use super::unmapped_columns::{ColumnTopic, UnreadColumn};
+use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
 use super::words::{WordList, key_of, words_of};
 use crate::currency;
 use crate::decimal::Decimal;
@@ -16,15 +16,15 @@ const BOND_HEADINGS: WordList = WordList(
     "maturity* coupon* kupon* cupon cedola ytm yield rendite endfalligkeit duration convexity calldate nominal* face* \
      nennwert* par clean dirty accrued* *zins interest* couru corrido rateo",
 );
-const BONDS: WordList = WordList(
+const BOND_WORDS: WordList = WordList(
     "bond bonds fixedincome govt treasury treasuries gilt gilts *anleihe renten obligation* obbligazion* bono bonos \
      debenture* pfandbrief* bund btp frn mtn tbill tbond tnote",
 );
 /// Codes that indicate a bond only if they are the whole value of a cell.
 const BOND_CODES: WordList = WordList("corp corporate fi gov government sovereign muni municipal debt bill abs mbs");
-const HUNDREDTHS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
+const HUNDREDTHS_WORDS: WordList = WordList("pct prct percent* per100 prozent* pence cents gbx");
 /// By how much accrued interest and charges may change an amount, in per cent.
-const ACCRUED_PERCENT: u128 = 10;
+const ACCRUED_PERCENT_MAX: u128 = 10;
 
 impl TableLayout {
     /// Returns the columns whose headings apply only to bonds, including columns that a mapping reads or ignores.
@@ -38,7 +38,7 @@ impl RowFacts<'_> {
     /// Returns the price column if the cash amount is computed from the price and the row does not specify the price's
     /// scale.
     pub(super) fn bare_price(&self) -> Option<&ColumnHeading> {
-        let price = self.layout.all(Price).next().filter(|price| price.form == ValueForm::Usual)?;
+        let price = self.layout.all(Price).next().filter(|price| price.form == ValueForm::Plain)?;
         let has_sign = price.name.contains('%') || self.row.value(price.index)?.contains('%');
         (self.figures.as_ref()?.is_computed && !has_sign).then_some(price)
     }
@@ -55,28 +55,31 @@ impl RowFacts<'_> {
             || self.layout.unread.iter().any(|it| value(it.index).is_some_and(|value| self.says_so(it, value)))
     }
 
-    fn says_so(&self, column: &UnreadColumn, value: &str) -> bool {
-        use ColumnTopic::{Currency, Flag, Kind, Known, Name, Quantity, Remark, Scale, Unknown, Version};
+    fn says_so(&self, column: &UnmappedColumn, value: &str) -> bool {
+        use ColumnTopic::{Currency, Flag, Known, Name, Quantity, Remark, Scale, TransactionType, Unknown, Version};
         let is_of = |topics: &[ColumnTopic]| topics.contains(&column.topic);
         let is_code = || BOND_CODES.has(&key_of(value));
-        let is_bond = || (BONDS.is_in(value) || is_code()) && !self.is_symbol(value);
+        let is_bond = || (BOND_WORDS.is_in(value) || is_code()) && !self.is_symbol(value);
         !is_of(&[Flag, Version, Quantity, Known(TableColumn::Quantity)])
             && ((is_of(&[Currency]) && currency::of_hundredths(value).is_some())
-                || (is_of(&[Scale, Unknown, Kind]) && (value == "%" || HUNDREDTHS.has(&key_of(value))))
-                || (is_of(&[Scale, Unknown, Kind, Name, Remark]) && is_bond())
+                || (is_of(&[Scale, Unknown, TransactionType])
+                    && (value == "%" || HUNDREDTHS_WORDS.has(&key_of(value))))
+                || (is_of(&[Scale, Unknown, TransactionType, Name, Remark]) && is_bond())
                 || has_coupon(value)
                 || self.is_hundredth_of_cash(column))
     }
 
     /// Whether the column's number is about a hundredth of the cash amount. Small integers are excluded, because they
     /// may match by chance.
-    fn is_hundredth_of_cash(&self, column: &UnreadColumn) -> bool {
+    fn is_hundredth_of_cash(&self, column: &UnmappedColumn) -> bool {
         let hundredth = self.figures.as_ref().and_then(|row| row.cash.shifted(-2));
         let Some((figure, hundredth)) = self.figure(column.index).zip(hundredth) else { return false };
         let is_large = hundredth >= Decimal::whole(100);
         let is_rounded = |decimals| hundredth.rounded(decimals).is_some_and(|it| figure.is(it));
         match figure.has_decimals || figure.unit.is_some() {
-            true => figure.is(hundredth) || is_rounded(2) || (is_large && figure.is_near(hundredth, ACCRUED_PERCENT)),
+            true => {
+                figure.is(hundredth) || is_rounded(2) || (is_large && figure.is_near(hundredth, ACCRUED_PERCENT_MAX))
+            }
             false => is_large && is_rounded(0),
         }
     }

@@ -8,11 +8,11 @@ use super::rows::{TableRow, TableRows};
 use crate::currency;
 use crate::fault::UnreadableFile;
 use crate::mapping::{HiddenRows, NumberCells};
-use crate::text::{TextForm, TextReader};
+use crate::text::{TextFormat, TextReader};
 use crate::workbook::CellKind;
 
 impl TableLayout {
-    pub(crate) fn rows<R: Read + Seek>(&self, source: R, form: &TextForm) -> Result<TableRows<R>, UnreadableFile> {
+    pub(crate) fn rows<R: Read + Seek>(&self, source: R, form: &TextFormat) -> Result<TableRows<R>, UnreadableFile> {
         Ok(TableRows::new(TextReader::new(source, form)?, self.delimiter, form))
     }
 

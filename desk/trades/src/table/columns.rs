@@ -47,7 +47,7 @@ pub(crate) enum TableColumn {
 /// How the values of a column are interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ValueForm {
-    Usual,
+    Plain,
     /// An amount that includes all charges.
     Net,
     Thousands,
@@ -72,7 +72,7 @@ pub struct ColumnMeaning {
 /// Each kind of column with the name of its meaning and its headings, normalised by [`normalised_key`]. If a header has
 /// several headings of one kind, the heading listed first takes precedence. New reference headings must therefore be
 /// added at the end.
-const COLUMNS: [(TableColumn, &str, &str); 30] = [
+const KNOWN_COLUMNS: [(TableColumn, &str, &str); 30] = [
     (
         TableColumn::Reference,
         "reference",
@@ -177,13 +177,13 @@ const COLUMNS: [(TableColumn, &str, &str); 30] = [
     (TableColumn::LastDay, "last_day", ""),
 ];
 /// Additional headings that are recognised in a queued file, each with its meaning.
-pub(super) const KEPT_HEADINGS: [(&str, &str); 4] = [
+pub(super) const QUEUED_FILE_HEADINGS: [(&str, &str); 4] = [
     ("priority", "priority"),
     ("settlementpriority", "priority"),
     ("lastday", "last_day"),
     ("lastsettlementdate", "last_day"),
 ];
-const FORMS: [(&str, TableColumn, ValueForm); 8] = [
+const SPECIAL_MEANINGS: [(&str, TableColumn, ValueForm); 8] = [
     ("reference_as_written", TableColumn::Reference, ValueForm::AsWritten),
     ("net_amount", TableColumn::Amount, ValueForm::Net),
     ("amount_in_thousands", TableColumn::Amount, ValueForm::Thousands),
@@ -193,11 +193,11 @@ const FORMS: [(&str, TableColumn, ValueForm); 8] = [
     ("price_in_percent", TableColumn::Price, ValueForm::Percent),
     ("price_in_hundredths", TableColumn::Price, ValueForm::Hundredths),
 ];
-const NET_AMOUNTS: WordList = WordList("settlement* net* ausmachend* abrechnung* montantnet* importeneto*");
+const NET_AMOUNT_HEADINGS: WordList = WordList("settlement* net* ausmachend* abrechnung* montantnet* importeneto*");
 
 impl TableColumn {
     pub(super) fn name(self) -> &'static str {
-        COLUMNS.iter().find(|(column, ..)| *column == self).map_or("", |(_, name, _)| name)
+        KNOWN_COLUMNS.iter().find(|(column, ..)| *column == self).map_or("", |(_, name, _)| name)
     }
 
     /// Whether every column of this kind is read. For other kinds, only one column is read and any duplicates must
@@ -215,8 +215,9 @@ impl TableColumn {
 
 impl ColumnMeaning {
     fn all() -> impl Iterator<Item = Self> {
-        let usual = COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueForm::Usual));
-        let read = usual.chain(FORMS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
+        let usual = KNOWN_COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueForm::Plain));
+        let read =
+            usual.chain(SPECIAL_MEANINGS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
         read.chain([Self { name: "ignore", read_as: None }])
     }
 
@@ -262,11 +263,11 @@ impl ColumnHeading {
     pub(crate) fn of(index: usize, name: &str) -> Option<Self> {
         let named = |text: &str, unit: Option<&str>| {
             let key = Some(key_of(text)).filter(|key| !key.is_empty())?;
-            let (column, rank) = COLUMNS.iter().find_map(|(column, _, names)| {
+            let (column, rank) = KNOWN_COLUMNS.iter().find_map(|(column, _, names)| {
                 names.split(' ').position(|name| name == key).map(|rank| (*column, rank + 1))
             })?;
-            let is_net = column == TableColumn::Amount && NET_AMOUNTS.has(&key);
-            let form = if is_net { ValueForm::Net } else { ValueForm::Usual };
+            let is_net = column == TableColumn::Amount && NET_AMOUNT_HEADINGS.has(&key);
+            let form = if is_net { ValueForm::Net } else { ValueForm::Plain };
             Some(Self { column, form, rank, index, name: name.to_owned(), unit: unit.map(str::to_owned) })
         };
         named(name, sign_in(name)).or_else(|| {
@@ -278,14 +279,14 @@ impl ColumnHeading {
 
     pub(super) fn mapped(index: usize, name: &str, (column, form): (TableColumn, ValueForm)) -> Self {
         let usual = Self::of(index, name).filter(|usual| usual.column == column);
-        let form = usual.filter(|_| form == ValueForm::Usual).map_or(form, |usual| usual.form);
+        let form = usual.filter(|_| form == ValueForm::Plain).map_or(form, |usual| usual.form);
         let unit = sign_in(name).or(code_in(name).map(|(_, code)| code).filter(|code| currency::is_well_known(code)));
         let unit = unit.filter(|_| column.has_numbers()).map(str::to_owned);
         Self { column, form, rank: 0, index, name: name.to_owned(), unit }
     }
 
     pub(super) fn meaning(&self) -> &'static str {
-        let form = FORMS.iter().find(|(_, column, form)| (*column, *form) == (self.column, self.form));
+        let form = SPECIAL_MEANINGS.iter().find(|(_, column, form)| (*column, *form) == (self.column, self.form));
         form.map_or_else(|| self.column.name(), |(name, ..)| name)
     }
 

@@ -7,7 +7,7 @@ use super::columns::ColumnHeading;
 use super::columns::TableColumn::{Reference, SettlementDate, Status, TradeDate};
 use super::layout::TableLayout;
 use super::rows::TableRow;
-use super::unmapped_columns::{ColumnTopic, UnreadColumn};
+use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
 use super::words::{WordList, key_of};
 use crate::conventions::FileQuestion;
 use crate::fault::{UnreadableFile, quoted};
@@ -15,8 +15,8 @@ use crate::line::{FileLine, LineDue};
 
 /// The size of the hash table of seen rows. A row is evicted when another takes its slot, so memory use is fixed but
 /// duplicates that are far apart may be missed.
-const SLOTS: usize = 16_384;
-const COMPARED_MAX: usize = 6;
+const SEEN_ROW_SLOTS: usize = 16_384;
+const COMPARED_COLUMNS_MAX: usize = 6;
 
 #[derive(Clone, Copy, Default)]
 struct SeenRow {
@@ -24,10 +24,10 @@ struct SeenRow {
     order: u64,
     line: u64,
     /// The hash of each compared cell, or 0 if it is empty.
-    cells: [u16; COMPARED_MAX],
+    cells: [u16; COMPARED_COLUMNS_MAX],
 }
 
-pub(super) struct TwinSurvey<'a> {
+pub(super) struct DuplicateRows<'a> {
     layout: &'a TableLayout,
     /// The columns to compare: the mapped date columns, followed by the unmapped id columns.
     compared: Vec<usize>,
@@ -35,9 +35,9 @@ pub(super) struct TwinSurvey<'a> {
     question: Option<FileQuestion>,
 }
 
-impl<'a> TwinSurvey<'a> {
+impl<'a> DuplicateRows<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
-        let is_id = |column: &&UnreadColumn| {
+        let is_id = |column: &&UnmappedColumn| {
             let name = &layout.header[column.index];
             (column.has_codes || column.topic == ColumnTopic::Known(Reference) || WordList("invoice time").is_in(name))
                 && !WordList("row line").is_in(name)
@@ -48,8 +48,9 @@ impl<'a> TwinSurvey<'a> {
         let usual = layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::of(index, name));
         let is_ignored = |index: &usize| layout.read_at(*index).is_none() && !layout.is_unread(*index);
         let ignored = usual.filter(|it| it.column == Reference && key_of(&it.name) != "id").map(|it| it.index);
-        let compared: Vec<usize> = dates.chain(ignored.filter(is_ignored)).chain(ids).take(COMPARED_MAX).collect();
-        let seen = vec![SeenRow::default(); if compared.is_empty() { 0 } else { SLOTS }];
+        let compared: Vec<usize> =
+            dates.chain(ignored.filter(is_ignored)).chain(ids).take(COMPARED_COLUMNS_MAX).collect();
+        let seen = vec![SeenRow::default(); if compared.is_empty() { 0 } else { SEEN_ROW_SLOTS }];
         Self { layout, compared, seen, question: None }
     }
 
@@ -72,7 +73,7 @@ impl<'a> TwinSurvey<'a> {
                 low_bits(hasher.finish()).max(1)
             });
         }
-        let old = std::mem::replace(&mut self.seen[usize::from(low_bits(new.order)) % SLOTS], new);
+        let old = std::mem::replace(&mut self.seen[usize::from(low_bits(new.order)) % SEEN_ROW_SLOTS], new);
         let differs = |(one, other): (u16, u16)| one != other && one != 0 && other != 0;
         let place = (old.order == new.order).then(|| old.cells.into_iter().zip(new.cells).position(differs));
         let Some(index) = place.flatten().map(|place| self.compared[place]) else { return Ok(()) };

@@ -6,27 +6,27 @@ use std::io::{Read, Seek, SeekFrom};
 use super::audit::ColumnAudit;
 use super::columns::ColumnMeaning;
 use super::columns::TableColumn::{Price, Quantity, Security, Side};
-use super::duplicate_rows::TwinSurvey;
+use super::duplicate_rows::DuplicateRows;
 use super::layout::{RowShape, TableLayout, check_first_rows, find_in_first_rows};
 use super::results::result_columns;
 use super::rows::value_of;
 use super::survey::RowSurvey;
 use super::titles::TitleSurvey;
-use super::unmapped_columns::UnreadColumn;
+use super::unmapped_columns::UnmappedColumn;
 use super::words::key_of;
 use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
 use crate::fault::{UnreadableFile, quoted};
-use crate::mapping::{FileMapping, NamedMapping, TableReading};
+use crate::mapping::{FileMapping, NamedMapping, ReadingReport};
 use crate::review::{FileQuestions, FileReview, ReviewFault};
-use crate::text::TextForm;
+use crate::text::TextFormat;
 use crate::workbook::{MergedCells, UnpackedSheet};
 
 /// The maximum number of choices that a question about a missing column offers.
-const READINGS_MAX: usize = 60;
+const CHOICES_MAX: usize = 60;
 /// A choice is not offered if it would require ignoring more than this number of columns.
 const REPLACED_COLUMNS_MAX: usize = 16;
 /// A sheet with at least this many known headings may contain trades even if a required column is missing.
-const LIKELY_HEADINGS: usize = 3;
+const KNOWN_HEADINGS_MIN: usize = 3;
 
 /// The mapping settings in effect for a file, and the name of the saved mapping that contributed to them.
 struct ChosenMapping {
@@ -38,11 +38,11 @@ struct ChosenMapping {
 
 pub(crate) fn examine(
     mut source: impl Read + Seek,
-    form: TextForm,
+    form: TextFormat,
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
     let mapping = choose_mapping(&mut source, &[form], &options)?;
-    examine_table(source, form, options, mapping, TableReading::default(), &[])
+    examine_table(source, form, options, mapping, ReadingReport::default(), &[])
 }
 
 pub(crate) fn examine_workbook(
@@ -50,19 +50,22 @@ pub(crate) fn examine_workbook(
     sheets: &[UnpackedSheet],
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
-    let forms: Vec<TextForm> = sheets.iter().map(|sheet| TextForm::of_sheet(&sheet.bytes)).collect();
+    let forms: Vec<TextFormat> = sheets.iter().map(|sheet| TextFormat::of_sheet(&sheet.bytes)).collect();
     let mapping = choose_mapping(&mut source, &forms, &options)?;
     let sheet = choose_sheet(&mut source, sheets, &mapping)?;
     let others = sheets.iter().filter(|other| other.bytes != sheet.bytes).map(|other| other.name.clone());
-    let reading =
-        TableReading { sheet: Some(sheet.name.clone()), sheets_not_read: others.collect(), ..TableReading::default() };
-    examine_table(source, TextForm::of_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged)
+    let reading = ReadingReport {
+        sheet: Some(sheet.name.clone()),
+        sheets_not_read: others.collect(),
+        ..ReadingReport::default()
+    };
+    examine_table(source, TextFormat::of_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged)
 }
 
 /// Selects the requested mapping, or else the mapping that was saved for exactly this header.
 fn choose_mapping(
     source: &mut (impl Read + Seek),
-    forms: &[TextForm],
+    forms: &[TextFormat],
     options: &ReadingOptions,
 ) -> Result<ChosenMapping, ReviewFault> {
     let mut fitting: Vec<&NamedMapping> = options.mapping.iter().collect();
@@ -114,9 +117,9 @@ fn choose_sheet<'a>(
     }
     let mut likely = Vec::new();
     for sheet in sheets {
-        let layout = TableLayout::find(source, &TextForm::of_sheet(&sheet.bytes), &mapping.answers, false)?;
+        let layout = TableLayout::find(source, &TextFormat::of_sheet(&sheet.bytes), &mapping.answers, false)?;
         likely.extend(
-            layout.filter(|it| it.missing_column().is_none() || it.headings.len() >= LIKELY_HEADINGS).map(|_| sheet),
+            layout.filter(|it| it.missing_column().is_none() || it.headings.len() >= KNOWN_HEADINGS_MIN).map(|_| sheet),
         );
     }
     if likely.is_empty() {
@@ -139,10 +142,10 @@ fn choose_sheet<'a>(
 
 fn examine_table(
     mut source: impl Read + Seek,
-    form: TextForm,
+    form: TextFormat,
     options: ReadingOptions,
     mapping: ChosenMapping,
-    reading: TableReading,
+    reading: ReadingReport,
     merged: &[MergedCells],
 ) -> Result<FileReview, ReviewFault> {
     let no_header = "the file has no header: one of its first 100 rows must name the columns, such as reference, buyer, seller, \
@@ -157,7 +160,7 @@ fn examine_table(
     };
     layout.names.clone_from(&options.names);
     mapping.check_fit(&layout)?;
-    let reading = TableReading { mapping: mapping.name, ..layout.listed(reading) };
+    let reading = ReadingReport { mapping: mapping.name, ..layout.listed(reading) };
     layout.check_complete(&reading)?;
     let FileMapping { decimal_mark, date_order, .. } = mapping.answers;
     let is_by_header = options.mapping.is_none();
@@ -167,7 +170,7 @@ fn examine_table(
     let (mut survey, mut lines) = (RowSurvey::new(&layout, conventions.today, merged), 0);
     let mut titles = TitleSurvey::new(&layout, &mapping.given);
     reading.sheet.iter().for_each(|name| titles.take_sheet_name(name));
-    let mut twins = TwinSurvey::new(&layout);
+    let mut twins = DuplicateRows::new(&layout);
     let mut rows = layout.rows(&mut source, &form)?;
     while let Some(row) = layout.next_row(&mut rows)? {
         let is_line = layout.is_line(&row);
@@ -218,7 +221,7 @@ fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, Unreadabl
     Ok(end.iter().any(|byte| matches!(byte, b'\n' | b'\r')))
 }
 
-fn asked(question: FileQuestion, reading: Option<&TableReading>) -> ReviewFault {
+fn asked(question: FileQuestion, reading: Option<&ReadingReport>) -> ReviewFault {
     ReviewFault::Questions(Box::new(FileQuestions { questions: vec![question], reading: reading.cloned() }))
 }
 
@@ -260,14 +263,14 @@ impl ChosenMapping {
 
 impl TableLayout {
     /// Fails if a required column is missing. The resulting question offers the unrecognised columns as candidates.
-    fn check_complete(&self, reading: &TableReading) -> Result<(), ReviewFault> {
+    fn check_complete(&self, reading: &ReadingReport) -> Result<(), ReviewFault> {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
         let unknown = self.unread.iter().filter(|column| !value_of(&self.header[column.index]).is_empty());
-        let mut readings: Vec<(&UnreadColumn, _)> =
+        let mut readings: Vec<(&UnmappedColumn, _)> =
             unknown.flat_map(|column| meanings.iter().map(move |meaning| (column, meaning))).collect();
         readings.sort_by_cached_key(|(column, meaning)| column.distance(&self.header[column.index], meaning));
-        let readings = readings.into_iter().take(READINGS_MAX).map(|(&UnreadColumn { index, .. }, meaning)| {
+        let readings = readings.into_iter().take(CHOICES_MAX).map(|(&UnmappedColumn { index, .. }, meaning)| {
             (
                 self.naming(index, meaning),
                 format!("{} is the {}", quoted(&self.title(index)), meaning.replace('_', " ")),
@@ -309,7 +312,7 @@ impl TableLayout {
         (rivals.next().is_none() && self.would_use(column)).then_some((answer, words))
     }
 
-    fn listed(&self, reading: TableReading) -> TableReading {
+    fn listed(&self, reading: ReadingReport) -> ReadingReport {
         let mut read: Vec<_> = self.read.iter().collect();
         read.sort_by_key(|heading| heading.index);
         let results = self.earlier_results();
@@ -318,7 +321,7 @@ impl TableLayout {
         let own = (0..width).filter(|index| !results.contains(index));
         let not_read = own.clone().filter(|index| self.read_at(*index).is_none());
         let header = own.map(|index| value_of(&self.header[index]).to_owned()).collect();
-        TableReading {
+        ReadingReport {
             read: read.iter().map(|heading| (self.title(heading.index), heading.meaning())).collect(),
             not_read: not_read.map(|index| self.title(index)).collect(),
             to_save: NamedMapping { name: String::new(), header, answers: self.mapping.clone() },

@@ -15,11 +15,11 @@ use crate::{currency, number};
 const CHARGES_MAX: usize = 6;
 /// The percentage by which a net amount may differ from the gross amount because of charges that the file does not
 /// list.
-const UNSHOWN_CHARGES_PERCENT: u128 = 3;
+const UNLISTED_CHARGES_PERCENT_MAX: u128 = 3;
 
 /// A cell parsed as a number.
 #[derive(Debug, Clone)]
-pub(super) struct Figure<'a> {
+pub(super) struct NumericCell<'a> {
     /// The possible absolute values. There are two if the decimal mark is ambiguous.
     pub(super) readings: Vec<Decimal>,
     pub(super) is_negative: bool,
@@ -27,7 +27,7 @@ pub(super) struct Figure<'a> {
     pub(super) unit: Option<&'a str>,
 }
 
-impl<'a> Figure<'a> {
+impl<'a> NumericCell<'a> {
     pub(super) fn of(row: &'a TableRow, index: usize, conventions: &Conventions) -> Option<Self> {
         const SIGNS: [char; 4] = ['-', '\u{2212}', '(', ')'];
         let value = row.value(index).filter(|value| value.contains(|it: char| it.is_ascii_digit()))?;
@@ -55,7 +55,7 @@ impl<'a> Figure<'a> {
 pub(super) struct RowFigures<'a> {
     pub(super) cash: Decimal,
     pub(super) quantity: Option<Decimal>,
-    pub(super) price: Option<Figure<'a>>,
+    pub(super) price: Option<NumericCell<'a>>,
     /// Whether the cash amount was computed as the quantity times the price.
     pub(super) is_computed: bool,
     /// Whether the heading of the amount column indicates that it includes all charges.
@@ -78,18 +78,18 @@ impl<'a> RowFigures<'a> {
     ) -> Option<Self> {
         let of_topic = |topic| layout.unread.iter().filter(move |it| it.topic == topic).map(|it| it.index);
         let numbers = |topic| {
-            let figures = of_topic(topic).filter_map(|index| Figure::of(row, index, conventions));
+            let figures = of_topic(topic).filter_map(|index| NumericCell::of(row, index, conventions));
             figures.flat_map(|figure| figure.readings).filter(|number| *number != Decimal::ZERO).take(CHARGES_MAX)
         };
         let mapped = |columns: &[_]| {
             let headings = layout.read.iter().filter(|it| columns.contains(&it.column));
             headings
-                .filter_map(|it| Figure::of(row, it.index, conventions))
+                .filter_map(|it| NumericCell::of(row, it.index, conventions))
                 .flat_map(|it| it.readings)
                 .take(CHARGES_MAX)
                 .collect::<Vec<_>>()
         };
-        let price = layout.all(Price).next().and_then(|heading| Figure::of(row, heading.index, conventions));
+        let price = layout.all(Price).next().and_then(|heading| NumericCell::of(row, heading.index, conventions));
         let quantity = quantity.and_then(|quantity| Decimal::parse(&quantity.number));
         let factors = numbers(ColumnTopic::Scale).chain(mapped(&[Factor])).chain([Decimal::whole(1)]);
         let mut by_price = Vec::new();
@@ -137,8 +137,8 @@ impl<'a> RowFigures<'a> {
     }
 
     /// Whether a number is small enough to be one of the charges in a net amount.
-    pub(super) fn may_include(&self, figure: &Figure<'_>) -> bool {
-        let most = self.cash.times(Decimal::whole(UNSHOWN_CHARGES_PERCENT)).and_then(|it| it.shifted(-2));
+    pub(super) fn may_include(&self, figure: &NumericCell<'_>) -> bool {
+        let most = self.cash.times(Decimal::whole(UNLISTED_CHARGES_PERCENT_MAX)).and_then(|it| it.shifted(-2));
         let has_gross = self.price.is_some() || !self.stated_gross.is_empty();
         self.is_net && has_gross && figure.readings.iter().all(|it| Some(*it) <= most)
     }
@@ -156,7 +156,7 @@ impl<'a> RowFigures<'a> {
     }
 
     fn follows_from(&self, gross: Decimal, error: Decimal) -> bool {
-        let unshown = gross.times(Decimal::whole(UNSHOWN_CHARGES_PERCENT)).and_then(|it| it.shifted(-2));
+        let unshown = gross.times(Decimal::whole(UNLISTED_CHARGES_PERCENT_MAX)).and_then(|it| it.shifted(-2));
         self.is_sum(gross, unshown.filter(|_| self.is_net).map_or(error, |unshown| unshown.max(error)), true)
     }
 

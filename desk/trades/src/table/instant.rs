@@ -27,7 +27,7 @@ const ZONES: [(&str, i64); 19] = [
     ("PST", -480),
 ];
 const MILLIS_PER_DAY: i64 = 86_400_000;
-const UNKNOWN: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
+const INVALID_TIME_MESSAGE: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
 
 /// Determines when a row is due from its settlement date cell. A time counts only if it has a time zone.
 pub(super) fn due(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<LineDue, &'static str> {
@@ -55,7 +55,10 @@ pub(super) fn of(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static s
     }
     let hour = before.rsplit([' ', 'T']).next().unwrap_or_default();
     let seconds = seconds_of(hour, clock, half).zip(minutes_east(zone)).map(|(seconds, east)| seconds - 60 * east);
-    seconds.and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok()).map(Some).ok_or(UNKNOWN)
+    seconds
+        .and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok())
+        .map(Some)
+        .ok_or(INVALID_TIME_MESSAGE)
 }
 
 fn seconds_of(hour: &str, clock: &str, half: &str) -> Option<i64> {

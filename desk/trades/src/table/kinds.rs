@@ -9,7 +9,7 @@ use super::rows::TableRow;
 use super::words::{WordList, key_of};
 
 /// Words that begin the label of a totals row.
-const TOTALS: WordList = WordList(
+const TOTAL_WORDS: WordList = WordList(
     "total totals subtotal grand sum summe gesamt gesamtsumme zwischensumme somme soustotal totaux suma totales",
 );
 
@@ -36,7 +36,7 @@ impl TableLayout {
 
     /// Whether `text` begins like the label of a total and is not a name in the address book.
     pub(super) fn is_sum(&self, text: &str) -> bool {
-        text.split_whitespace().next().is_some_and(|word| TOTALS.has(&key_of(word)))
+        text.split_whitespace().next().is_some_and(|word| TOTAL_WORDS.has(&key_of(word)))
             && self.names.as_ref().is_none_or(|names| names.party(text).is_none())
     }
 
@@ -74,5 +74,5 @@ impl TableLayout {
 pub(super) fn names_a_sum(reference: &str) -> bool {
     let mut words = reference.split_whitespace();
     !reference.contains(|it: char| it.is_ascii_digit())
-        && [words.next(), words.next_back()].into_iter().flatten().any(|word| TOTALS.has(&key_of(word)))
+        && [words.next(), words.next_back()].into_iter().flatten().any(|word| TOTAL_WORDS.has(&key_of(word)))
 }

@@ -2,7 +2,7 @@
 
 use super::columns::TableColumn::SettlementDate;
 use super::facts::RowFacts;
-use super::unmapped_columns::{ColumnTopic, SETTLING, UnreadColumn};
+use super::unmapped_columns::{ColumnTopic, SETTLEMENT_WORDS, UnmappedColumn};
 use super::words::{WordList, words_of};
 use crate::date;
 use crate::number::is_digits;
@@ -10,10 +10,10 @@ use crate::number::is_digits;
 /// The maximum number of words in a date, as in `15 de enero de 2027`.
 const DATE_WORDS_MAX: usize = 5;
 /// A plain number is treated as a date only if that date is at most this many days ahead.
-const NEAR_DAYS: i64 = 60;
+const NUMERIC_DATE_DAYS_MAX: i64 = 60;
 /// A date without a year is treated as a future date if it is at most this many days ahead.
 const HALF_YEAR_DAYS: i64 = 183;
-const DAYS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
+const PERIOD_UNITS: WordList = WordList("d day days bd tag tage tagen jour jours dia dias giorni week weeks");
 
 /// Returns every sequence of up to `words_max` consecutive words in `text`, shortest first.
 pub(super) fn phrases(text: &str, words_max: usize) -> Vec<String> {
@@ -45,7 +45,7 @@ pub(super) fn is_period(value: &str) -> bool {
     let unit = value.trim_start_matches(|it: char| it.is_ascii_digit());
     let is_count = unit.len() < value.len() && !value.starts_with('0');
     cycle.is_some_and(|days| days.trim() != "0")
-        || (is_count && unit.starts_with(' ') && words_of(unit).last().is_some_and(|word| DAYS.has(word)))
+        || (is_count && unit.starts_with(' ') && words_of(unit).last().is_some_and(|word| PERIOD_UNITS.has(word)))
 }
 
 impl RowFacts<'_> {
@@ -55,7 +55,7 @@ impl RowFacts<'_> {
 
     /// Whether a value may be a later settlement date. The heading matters only if it refers to a security's dates,
     /// such as its maturity.
-    pub(super) fn may_be_later(&self, column: &UnreadColumn, value: &str) -> bool {
+    pub(super) fn may_be_later(&self, column: &UnmappedColumn, value: &str) -> bool {
         if column.has_far_dates || !value.contains(|it: char| it.is_ascii_digit()) {
             return false;
         }
@@ -66,7 +66,7 @@ impl RowFacts<'_> {
         let is_in_text = || {
             value.contains(' ')
                 && !value.contains('%')
-                && SETTLING.is_in(value)
+                && SETTLEMENT_WORDS.is_in(value)
                 && date_phrases(value).iter().any(|phrase| self.is_later(phrase) == Some(true) || self.is_short(phrase))
         };
         (is_unknown && (self.is_short(value) || self.is_near_number(value))) || is_in_text()
@@ -92,6 +92,6 @@ impl RowFacts<'_> {
             6 => date::readings(&format!("20{value}"), today).ok().and_then(|days| days[0]),
             _ => None,
         };
-        day.is_some_and(|day| day > today && day.days_from(today) <= NEAR_DAYS)
+        day.is_some_and(|day| day > today && day.days_from(today) <= NUMERIC_DATE_DAYS_MAX)
     }
 }

@@ -9,20 +9,20 @@ use super::columns::TableColumn::{
     Deducted, Deliver, ExpiresIn, Factor, Hold, LastDay, Party, Payee, Payer, Price, Priority, Quantity, Receive,
     Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
-use super::columns::{ColumnHeading, ColumnMeaning, KEPT_HEADINGS, ValueForm};
+use super::columns::{ColumnHeading, ColumnMeaning, QUEUED_FILE_HEADINGS, ValueForm};
 use super::rows::{TableRow, TableRows, value_of};
-use super::unmapped_columns::UnreadColumn;
+use super::unmapped_columns::UnmappedColumn;
 use super::words::{WordList, key_of, words_of};
 use crate::fault::UnreadableFile;
-use crate::mapping::{FileMapping, KnownNames};
-use crate::text::{TextForm, TextReader};
+use crate::mapping::{FileMapping, NameResolver};
+use crate::text::{TextFormat, TextReader};
 
 pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The number of rows at the start of a table that are searched for the header.
 const TITLE_ROWS_MAX: usize = 100;
 /// The maximum number of characters of a heading that reports and messages show.
 const HEADING_CHARACTERS_MAX: usize = 60;
-const ADDRESS: WordList = WordList("city zip* postcode postalcode street address*");
+const ADDRESS_HEADINGS: WordList = WordList("city zip* postcode postalcode street address*");
 
 /// The kind of record in each row of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,18 +50,18 @@ pub(crate) struct TableLayout {
     /// The index into `read_columns` for each column index.
     read_by_index: BTreeMap<usize, usize>,
     /// The columns that are neither read nor explicitly ignored, in header order.
-    pub(super) unread: Vec<UnreadColumn>,
+    pub(super) unread: Vec<UnmappedColumn>,
     /// The column that would be the reference without the mapping, if the mapping selects a different column.
     pub(super) usual_reference: Option<usize>,
     pub(super) is_legacy: bool,
     pub(super) mapping: FileMapping,
-    pub(super) names: Option<Arc<dyn KnownNames>>,
+    pub(super) names: Option<Arc<dyn NameResolver>>,
 }
 
 /// Calls `visit` with each candidate header row, for each possible delimiter, until it returns `Some`.
 pub(super) fn find_in_first_rows<T>(
     source: &mut (impl Read + Seek),
-    form: &TextForm,
+    form: &TextFormat,
     mut visit: impl FnMut(u8, TableRow) -> Option<T>,
 ) -> Result<Option<T>, UnreadableFile> {
     for delimiter in delimiters(source, form)? {
@@ -80,7 +80,7 @@ pub(super) fn find_in_first_rows<T>(
 }
 
 /// Fails if the search for a header ended at a row that has too many columns, or that is unreadable with every delimiter.
-pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextForm) -> Result<(), UnreadableFile> {
+pub(super) fn check_first_rows(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<(), UnreadableFile> {
     let mut results = Vec::new();
     for delimiter in delimiters(source, form)? {
         let mut rows = TableRows::new(TextReader::new(&mut *source, form)?, delimiter, form);
@@ -98,11 +98,11 @@ impl TableLayout {
     /// with the most known headings, if it has at least two.
     pub(super) fn find(
         source: &mut (impl Read + Seek),
-        form: &TextForm,
+        form: &TextFormat,
         mapping: &FileMapping,
         is_kept: bool,
     ) -> Result<Option<Self>, UnreadableFile> {
-        let usual = KEPT_HEADINGS
+        let usual = QUEUED_FILE_HEADINGS
             .into_iter()
             .filter(|_| is_kept)
             .filter_map(|(key, meaning)| Some((key.to_owned(), meaning.parse().ok()?)));
@@ -125,7 +125,7 @@ impl TableLayout {
 
     fn with_header(delimiter: u8, row: TableRow, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
         let keys = keys_of(&row.cells);
-        let has_address = keys.iter().any(|key| ADDRESS.has(key));
+        let has_address = keys.iter().any(|key| ADDRESS_HEADINGS.has(key));
         let heading = |(index, cell): (usize, &String)| match meaning_of(meanings, &keys[index], cell) {
             Some(meaning) => Some(ColumnHeading::mapped(index, value_of(cell), meaning.read_as?)),
             None if keys[index] == "state" && has_address => None,
@@ -157,7 +157,7 @@ impl TableLayout {
             let is_ignored = meaning_of(meanings, &self.keys[*index], cell).is_some_and(|it| it.read_as.is_none());
             !is_ignored && !results.contains(index) && !known.get(index).is_some_and(|it| is_read(it))
         });
-        let unread = unread.map(|(index, cell)| UnreadColumn::new(index, value_of(cell), known.get(&index).copied()));
+        let unread = unread.map(|(index, cell)| UnmappedColumn::new(index, value_of(cell), known.get(&index).copied()));
         let usual = self.header.iter().enumerate().filter_map(|(index, cell)| ColumnHeading::of(index, value_of(cell)));
         let usual = usual.filter(|it| it.column == Reference).min_by_key(|it| it.rank);
         (self.usual_reference, self.unread, self.read) = (
@@ -191,7 +191,7 @@ impl TableLayout {
 
     /// Whether the rows would read an additional column of this kind, and keep their shape.
     pub(super) fn would_use(&self, column: TableColumn) -> bool {
-        let placeholder = |column: &TableColumn| (*column, ColumnHeading::mapped(0, "", (*column, ValueForm::Usual)));
+        let placeholder = |column: &TableColumn| (*column, ColumnHeading::mapped(0, "", (*column, ValueForm::Plain)));
         let changed =
             Self { headings: self.headings.keys().chain([&column]).map(placeholder).collect(), ..Self::default() };
         changed.shape() == self.shape() && changed.uses(column)
@@ -337,13 +337,13 @@ fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str)
 }
 
 /// The delimiters that a file may have.
-fn delimiters(source: &mut (impl Read + Seek), form: &TextForm) -> Result<Vec<u8>, UnreadableFile> {
+fn delimiters(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Vec<u8>, UnreadableFile> {
     let stated = if form.is_sheet() { Some(b',') } else { stated_delimiter(source, form)? };
     Ok(stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]))
 }
 
 /// Returns the delimiter that an Excel-style first line such as `sep=;` declares.
-fn stated_delimiter(source: &mut (impl Read + Seek), form: &TextForm) -> Result<Option<u8>, UnreadableFile> {
+fn stated_delimiter(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Option<u8>, UnreadableFile> {
     let mut start = Vec::new();
     TextReader::new(source, form)?.take(8).read_to_end(&mut start)?;
     Ok(match start.to_ascii_lowercase().strip_prefix(b"\"").unwrap_or(&start.to_ascii_lowercase()) {

@@ -13,7 +13,7 @@ use super::rows::{TableRow, value_of};
 use super::status::{RowStatus, flag, is_amendment, is_buy, is_marked_debit, is_objection};
 use crate::conventions::{Conventions, LocatedValue};
 use crate::fault::LineFault;
-use crate::line::{FileLine, KeptTerms, LineDue, LineOrder, TradeScope, WrittenInstruction, WrittenTrade};
+use crate::line::{FileLine, LineDue, LineOrder, QueuedTerms, TradeScope, WrittenInstruction, WrittenTrade};
 use crate::{encoding, number};
 
 const PRIORITIES: std::ops::RangeInclusive<u8> = 1..=9;
@@ -22,7 +22,7 @@ const ACTIONS: [&str; 8] = ["pay", "issue", "swap", "propose", "accept", "reject
 impl TableLayout {
     pub(crate) fn line(&self, row: &TableRow, conventions: &mut Conventions) -> FileLine {
         let mut reader = RowReader { layout: self, row, conventions };
-        let mut kept = KeptTerms::default();
+        let mut kept = QueuedTerms::default();
         let order = reader.interpret().and_then(|order| reader.read_kept(&mut kept).map(|()| order));
         let due = if order.is_ok() { reader.due() } else { Ok(LineDue::Now) };
         let (due, order) = match reader.status() {
@@ -101,7 +101,7 @@ impl<'a> RowReader<'a> {
         instant::due(value.text, day, self.conventions).map_err(|why| value.fault(why))
     }
 
-    fn read_kept(&mut self, kept: &mut KeptTerms) -> Result<(), LineFault> {
+    fn read_kept(&mut self, kept: &mut QueuedTerms) -> Result<(), LineFault> {
         let is_kept = self.conventions.is_kept;
         kept.is_amendment = self
             .layout

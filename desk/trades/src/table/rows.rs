@@ -5,8 +5,8 @@ use std::io::{BufRead, Read};
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
 use crate::fault::UnreadableFile;
-use crate::text::{TextForm, TextReader};
-use crate::workbook::{CellKind, HIDDEN_ROW, take_kind};
+use crate::text::{TextFormat, TextReader};
+use crate::workbook::{CellKind, HIDDEN_ROW_MARKER, take_kind};
 
 /// The maximum size of a row, in bytes. Prevents an unclosed quotation mark from exhausting memory.
 const ROW_BYTES_MAX: usize = 64 * 1024;
@@ -58,7 +58,7 @@ pub(crate) struct TableRows<R> {
 }
 
 impl<R: Read> TableRows<R> {
-    pub(crate) fn new(text: TextReader<R>, delimiter: u8, form: &TextForm) -> Self {
+    pub(crate) fn new(text: TextReader<R>, delimiter: u8, form: &TextFormat) -> Self {
         let parser = ReaderBuilder::new().delimiter(delimiter).build();
         Self {
             text,
@@ -76,8 +76,11 @@ impl<R: Read> TableRows<R> {
         let (mut kinds, mut is_hidden) = (Vec::new(), false);
         if let Some(rows) = &mut self.sheet_rows {
             *rows = line;
-            is_hidden =
-                cells.first_mut().filter(|first| first.starts_with(HIDDEN_ROW)).map(|first| first.remove(0)).is_some();
+            is_hidden = cells
+                .first_mut()
+                .filter(|first| first.starts_with(HIDDEN_ROW_MARKER))
+                .map(|first| first.remove(0))
+                .is_some();
             kinds = cells.iter_mut().map(take_kind).collect();
         }
         Ok(Some(TableRow { line, cells, kinds, is_hidden }))

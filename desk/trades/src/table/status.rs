@@ -2,43 +2,44 @@
 
 use super::words::{WordList, key_of, words_of};
 
-const AGREED: WordList = WordList(
+const AGREED_WORDS: WordList = WordList(
     "new newm newt open pending unsettled tosettle due ready released instructed booked executed filled done confirmed \
      affirmed matched agreed approved allocated verified active live valid ok neu offen bestatigt freigegeben ausgefuhrt \
      nouveau confirme valide execute nuevo nueva confirmado confirmada pendiente accepted mach confermato eseguito",
 );
-const HELD: WordList = WordList("hold onhold held gesperrt angehalten suspendu bloque retenido bloqueado");
-const CANCELLED: WordList = WordList("cancel* canc cxl* void* delete* storn* annul* anulad* reverse reversed reversal");
+const HOLD_WORDS: WordList = WordList("hold onhold held gesperrt angehalten suspendu bloque retenido bloqueado");
+const CANCELLATION_WORDS: WordList =
+    WordList("cancel* canc cxl* void* delete* storn* annul* anulad* reverse reversed reversal");
 /// Words that make a cancellation uncertain, because it may only have been requested or may have been denied.
-const UNCERTAIN: WordList = WordList("*reject *pending *request *fail *not");
+const UNCERTAIN_CANCELLATION_WORDS: WordList = WordList("*reject *pending *request *fail *not");
 /// Words in an unmapped column, besides those for holds and cancellations, that suggest that the row should not settle.
-const DOUBTFUL: WordList = WordList(
+const SUSPICIOUS_WORDS: WordList = WordList(
     "amend* correction corrected korrektur replace* modif* duplicate duplikat dup copy settled paid rejected failed draft \
      test suspended blocked stopped unconfirmed unapproved unmatched disputed expired inactive withdrawn busted rebook* \
      repo loan pledge fop free refund return returned bezahlt abgewickelt abgelehnt rejete liquidado rechazado \
      rev prea dfp rfp franco partial* uat sandbox",
 );
 /// Words that block settlement of a row wherever they appear in a remark.
-const STOPPING_WORDS: WordList = WordList(
+const BLOCKING_WORDS: WordList = WordList(
     "cancel* canc cxl* void voided deleted storn* *annul anulad* reversed reversal revoked rescinded withdrawn bust busted \
      duplicate hold onhold held suspended gesperrt suspendu sospes* отмен* *取消",
 );
 /// A blocking word has no effect if one of these words precedes it, or if a word in `HARMLESS_NEXT_WORDS` directly
 /// follows it.
-const CONDITIONS: WordList = WordList("if unless excluding excl without except wenn falls ohne sauf");
-const HARMLESS_SEQUELS: WordList = WordList("fee fees charge charges policy insurance");
+const CONDITIONAL_WORDS: WordList = WordList("if unless excluding excl without except wenn falls ohne sauf");
+const HARMLESS_NEXT_WORDS: WordList = WordList("fee fees charge charges policy insurance");
 /// Phrases that mark a remark as blocking settlement.
-const STOPPING_REMARKS: WordList = WordList(
+const BLOCKING_PHRASES: WordList = WordList(
     "cancelled* canceled* voided* reversed* reversalof* duplicateof* onhold* holduntil* storniert* annule* anulad* \
      *donotsettle *donotpay *dontsettle *dontpay *donotprocess *donotrelease *alreadysettled *alreadypaid *nichtausfuhren \
      *nichtabwickeln *nichtzahlen *nepasregler *nepaspayer *noliquidar *nopagar *nopayment *withoutpayment *freeofpayment tradecancelled* duplicate settled",
 );
-const YES: WordList = WordList("y yes true t 1 x j ja wahr oui vrai si verdadero");
-const NO: WordList = WordList("n no false f 0 00 000 none na nein falsch non faux falso");
-const BUYS: WordList = WordList("buy b bought buys purchase rvp kauf achat compra");
-const SELLS: WordList = WordList("sell s sold sells sale dvp verkauf vente venta");
-const DEBITS: WordList = WordList("d dr db debit dbit out outgoing outbound s soll debe cargo pay payable");
-const CREDITS: WordList = WordList(
+const YES_WORDS: WordList = WordList("y yes true t 1 x j ja wahr oui vrai si verdadero");
+const NO_WORDS: WordList = WordList("n no false f 0 00 000 none na nein falsch non faux falso");
+const BUY_WORDS: WordList = WordList("buy b bought buys purchase rvp kauf achat compra");
+const SELL_WORDS: WordList = WordList("sell s sold sells sale dvp verkauf vente venta");
+const DEBIT_WORDS: WordList = WordList("d dr db debit dbit out outgoing outbound s soll debe cargo pay payable");
+const CREDIT_WORDS: WordList = WordList(
     "c cr credit crdt in incoming inbound receipt receive received h haben gutschrift eingang haber abono rec recv rcv receivable collection",
 );
 
@@ -56,10 +57,10 @@ impl RowStatus {
     pub(super) fn of(value: &str) -> Self {
         match key_of(value).as_str() {
             _ if is_dash(value) => Self::Agreed,
-            word if AGREED.has(word) => Self::Agreed,
+            word if AGREED_WORDS.has(word) => Self::Agreed,
             _ if is_agreed_phrase(value) => Self::Agreed,
-            word if HELD.has(word) => Self::Held,
-            word if CANCELLED.has(word) && !UNCERTAIN.has(word) => Self::Cancelled,
+            word if HOLD_WORDS.has(word) => Self::Held,
+            word if CANCELLATION_WORDS.has(word) && !UNCERTAIN_CANCELLATION_WORDS.has(word) => Self::Cancelled,
             _ => Self::Other,
         }
     }
@@ -77,7 +78,7 @@ fn is_agreed_phrase(value: &str) -> bool {
     let awaits = words.pop_if(|last| WordList("settle settlement pay payment").has(last)).is_some();
     let is_agreed = |word: &String| match awaits {
         true => WordList("pending awaiting ready open due approved released").has(word),
-        false => AGREED.has(word) && word != "pending",
+        false => AGREED_WORDS.has(word) && word != "pending",
     };
     words.iter().any(is_agreed)
         && words.iter().all(|word| is_agreed(word) || WordList("to for and fully trade matched").has(word))
@@ -90,16 +91,16 @@ pub(super) fn is_dash(value: &str) -> bool {
 
 /// Parses a yes/no value. Returns `None` if it is neither.
 pub(super) fn flag(value: &str) -> Option<bool> {
-    either(&key_of(value), YES, NO).or(is_dash(value).then_some(false))
+    either(&key_of(value), YES_WORDS, NO_WORDS).or(is_dash(value).then_some(false))
 }
 
 pub(super) fn is_buy(value: &str) -> Option<bool> {
-    either(&key_of(value), BUYS, SELLS)
+    either(&key_of(value), BUY_WORDS, SELL_WORDS)
 }
 
 /// Whether a value means that the row's party pays. Returns `None` if it means neither debit nor credit.
 pub(super) fn is_debit(value: &str) -> Option<bool> {
-    either(&key_of(value), DEBITS, CREDITS)
+    either(&key_of(value), DEBIT_WORDS, CREDIT_WORDS)
 }
 
 /// Like [`is_debit`], but for a column that is known to contain the direction, where `P` and `R` mean pay and receive.
@@ -115,20 +116,20 @@ fn either(key: &str, yes: WordList, no: WordList) -> Option<bool> {
 /// checked as a remark.
 pub(super) fn is_objection(value: &str) -> bool {
     let words = words_of(value);
-    let objects = |word: &String| HELD.has(word) || CANCELLED.has(word) || DOUBTFUL.has(word);
+    let objects = |word: &String| HOLD_WORDS.has(word) || CANCELLATION_WORDS.has(word) || SUSPICIOUS_WORDS.has(word);
     (words.len() <= 3 && words.iter().any(objects)) || is_stopping_remark(value)
 }
 
 pub(crate) fn is_stopping_remark(value: &str) -> bool {
     let key = key_of(value);
-    STOPPING_REMARKS.has(&key) || HELD.has(&key) || (CANCELLED.has(&key) && !value.contains(' ')) || {
+    BLOCKING_PHRASES.has(&key) || HOLD_WORDS.has(&key) || (CANCELLATION_WORDS.has(&key) && !value.contains(' ')) || {
         let words = words_of(value);
         let stops = |(index, word): (usize, &String)| {
             let (before, next) = (&words[..index], words.get(index + 1).map_or("", String::as_str));
-            STOPPING_WORDS.has(word)
-                && !before.iter().any(|word| CONDITIONS.has(word))
+            BLOCKING_WORDS.has(word)
+                && !before.iter().any(|word| CONDITIONAL_WORDS.has(word))
                 && !before.last().is_some_and(|word| matches!(word.as_str(), "not" | "no" | "nicht"))
-                && !HARMLESS_SEQUELS.has(next)
+                && !HARMLESS_NEXT_WORDS.has(next)
                 && !words[index..].concat().contains("tomaturity")
         };
         words.iter().enumerate().any(stops)
@@ -145,9 +146,9 @@ pub(super) fn is_ordinary_kind(value: &str) -> bool {
     );
     let is_ordinary = |word: &String| {
         ordinary.has(word)
-            || AGREED.has(word)
-            || BUYS.has(word)
-            || SELLS.has(word)
+            || AGREED_WORDS.has(word)
+            || BUY_WORDS.has(word)
+            || SELL_WORDS.has(word)
             || (word.len() > 1 && is_debit(word).is_some())
     };
     let is_collection = WordList("*directdebit *creditnote *debitnote").has(&key_of(value));
@@ -159,10 +160,10 @@ pub(super) fn is_stopping_title(title: &str) -> bool {
     let others = WordList("settled paid draft test rejected failed duplicates copy entwurf kopie proforma specimen");
     let words = words_of(title);
     let stops = |(index, word): (usize, &String)| {
-        let is_excused = |word: &String| CONDITIONS.has(word) || matches!(word.as_str(), "be" | "not");
-        (HELD.has(word) || others.has(word)) && !words[..index].iter().any(is_excused)
+        let is_excused = |word: &String| CONDITIONAL_WORDS.has(word) || matches!(word.as_str(), "be" | "not");
+        (HOLD_WORDS.has(word) || others.has(word)) && !words[..index].iter().any(is_excused)
     };
     words.iter().enumerate().any(stops)
-        || words.first().is_some_and(|it| CANCELLED.has(it))
+        || words.first().is_some_and(|it| CANCELLATION_WORDS.has(it))
         || is_stopping_remark(title)
 }

@@ -8,21 +8,22 @@ use super::layout::{RowShape, TableLayout};
 use super::rows::TableRow;
 use super::status::{is_stopping_remark, is_stopping_title};
 use super::totals::RunningTotals;
-use super::unmapped_columns::{FAR_DATES, OTHER_SIDE, OWNERS, SETTLING};
+use super::unmapped_columns::{COUNTERPARTY_WORDS, NON_SETTLEMENT_DATE_WORDS, OWNER_WORDS, SETTLEMENT_WORDS};
 use super::words::{WordList, key_of, words_of};
 use crate::conventions::{Conventions, FileQuestion};
 use crate::fault::quoted;
 use crate::mapping::FileMapping;
 use crate::{currency, date};
 
-pub(super) const THOUSANDS: WordList =
+pub(super) const THOUSANDS_WORDS: WordList =
     WordList("thousand* million* 000s teur tusd tchf keur kusd tsd tausend* mio milliers miles millones");
 pub(super) const MINOR_UNITS: WordList =
     WordList("cents ct pence minor minorunit* hundredths centimes rappen centimos");
 const OTHER_UNITS: WordList = WordList("lots bn billion* mn mm mln mrd lakh* crore*");
-const PERCENT: WordList = WordList("percent* pct prozent* par per100");
-const INCOMING: WordList = WordList("incoming inbound receipts receivable* collections received *eingang gutschrift*");
-const AUTHORS: WordList = WordList("by trader user author contact with broker custodian");
+const PERCENT_WORDS: WordList = WordList("percent* pct prozent* par per100");
+const INCOMING_PAYMENT_WORDS: WordList =
+    WordList("incoming inbound receipts receivable* collections received *eingang gutschrift*");
+const AUTHOR_WORDS: WordList = WordList("by trader user author contact with broker custodian");
 /// The maximum number of words in a party name that a title is searched for.
 const NAME_WORDS_MAX: usize = 6;
 
@@ -68,7 +69,8 @@ impl<'a> TitleSurvey<'a> {
 
     pub(super) fn take(&mut self, row: &TableRow, is_line: bool, conventions: &Conventions) {
         let is_title = row.line < self.layout.header_line || row.values().nth(1).is_none();
-        let is_label = |first: &str| !is_line || first.contains(':') || OWNERS.is_in(first) || SETTLING.is_in(first);
+        let is_label =
+            |first: &str| !is_line || first.contains(':') || OWNER_WORDS.is_in(first) || SETTLEMENT_WORDS.is_in(first);
         let layout = self.layout;
         // Detect a label and a value such as `Account,carol`, even though it also counts as an invalid data row.
         let is_labelled = || {
@@ -147,7 +149,7 @@ impl<'a> TitleSurvey<'a> {
             let is_plain = is_stopping_remark(title) || WordList("settled rejected failed").is_in(title);
             self.waiting = self.question(line, title, why, is_plain);
         }
-        if self.waiting.is_none() && self.layout.shape() == RowShape::Payments && INCOMING.is_in(title) {
+        if self.waiting.is_none() && self.layout.shape() == RowShape::Payments && INCOMING_PAYMENT_WORDS.is_in(title) {
             self.waiting = self.question(line, title, "may mean that the rows below it are to be received", true);
         }
     }
@@ -165,11 +167,11 @@ impl<'a> TitleSurvey<'a> {
             code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency))
         };
         let is_of_price = WordList("price* *kurs* *preis* prix cours quot*").is_in(title);
-        let has_bare_price = layout.all(Price).any(|price| price.form == ValueForm::Usual);
+        let has_bare_price = layout.all(Price).any(|price| price.form == ValueForm::Plain);
         let has_unit =
             |word: &String| MINOR_UNITS.has(word) || OTHER_UNITS.has(word) || is_multiple(word) || word == "gbx";
         let matters = match is_of_price {
-            true => has_bare_price && (title.contains('%') || PERCENT.is_in(title) || words.iter().any(has_unit)),
+            true => has_bare_price && (title.contains('%') || PERCENT_WORDS.is_in(title) || words.iter().any(has_unit)),
             false => words.iter().any(has_unit),
         };
         if matters && self.unit.is_none() {
@@ -187,8 +189,8 @@ impl<'a> TitleSurvey<'a> {
     }
 
     fn take_dates(&mut self, line: u64, title: &str, conventions: &Conventions) {
-        let (today, is_plain) = (conventions.today, SETTLING.is_in(title));
-        if (title.contains('%') || FAR_DATES.is_in(title)) && !is_plain {
+        let (today, is_plain) = (conventions.today, SETTLEMENT_WORDS.is_in(title));
+        if (title.contains('%') || NON_SETTLEMENT_DATE_WORDS.is_in(title)) && !is_plain {
             return;
         }
         let why = "may be a later settlement date for the rows: add a settlement date column";
@@ -209,9 +211,10 @@ impl<'a> TitleSurvey<'a> {
     fn take_parties(&mut self, line: u64, title: &str, conventions: &Conventions) {
         let layout = self.layout;
         let Some((names, owner)) = layout.names.as_ref().zip(conventions.only_owner()) else { return };
-        let is_plain = OWNERS.is_in(title) && !OTHER_SIDE.is_in(title);
+        let is_plain = OWNER_WORDS.is_in(title) && !COUNTERPARTY_WORDS.is_in(title);
         let is_named_in_rows = layout.names_both_sides() || layout.has(Party) || layout.has(Payer);
-        let has_other_role = !OWNERS.is_in(title) && (OTHER_SIDE.is_in(title) || AUTHORS.is_in(title));
+        let has_other_role =
+            !OWNER_WORDS.is_in(title) && (COUNTERPARTY_WORDS.is_in(title) || AUTHOR_WORDS.is_in(title));
         if self.other_party.is_some() || is_named_in_rows || has_other_role || layout.is_sum(title) {
             return;
         }
@@ -257,7 +260,7 @@ impl<'a> TitleSurvey<'a> {
 }
 
 fn says_thousands(title: &str) -> bool {
-    words_of(title).iter().any(|word| THOUSANDS.has(word))
+    words_of(title).iter().any(|word| THOUSANDS_WORDS.has(word))
         || ["'000", "(000", "$000", "£000", "€000", "in 000", "in 1,000", "in 1.000"]
             .iter()
             .any(|it| title.contains(it))

@@ -9,14 +9,14 @@ use crate::number;
 
 /// An amount parsed with a decimal point and with a decimal comma. An entry is `None` if that interpretation is
 /// invalid.
-type Readings = [Option<Decimal>; 2];
-const NOTHING: Readings = [Some(Decimal::ZERO); 2];
+type AmountByDecimalMark = [Option<Decimal>; 2];
+const ZERO_TOTAL: AmountByDecimalMark = [Some(Decimal::ZERO); 2];
 
 /// The running sums of a payment file in a single currency. Trades are not summed, because their totals may be gross or
 /// net.
 pub(super) struct RunningTotals {
-    all: Readings,
-    since_last_sum: Readings,
+    all: AmountByDecimalMark,
+    since_last_sum: AmountByDecimalMark,
     /// The currency of the first data row.
     currency: Option<String>,
     is_mixed: bool,
@@ -24,7 +24,7 @@ pub(super) struct RunningTotals {
 
 impl RunningTotals {
     pub(super) const fn new() -> Self {
-        Self { all: NOTHING, since_last_sum: NOTHING, currency: None, is_mixed: false }
+        Self { all: ZERO_TOTAL, since_last_sum: ZERO_TOTAL, currency: None, is_mixed: false }
     }
 
     /// Adds a data row to the sums. For any other row, returns whether it has an amount that differs from the sum of
@@ -44,7 +44,7 @@ impl RunningTotals {
         if amount == [None; 2] || self.currency.is_none() || self.all == [None; 2] {
             return false;
         }
-        let sums = [self.all, std::mem::replace(&mut self.since_last_sum, NOTHING)];
+        let sums = [self.all, std::mem::replace(&mut self.since_last_sum, ZERO_TOTAL)];
         !sums.iter().flatten().any(|sum| sum.is_some() && amount.contains(sum))
     }
 }

@@ -9,7 +9,7 @@ use crate::fault::{LineFault, cell_name, quoted};
 /// Units that count individual securities. Lots and contracts are excluded because they contain several units.
 const COUNTING_WORDS: &str = "share shares share(s) sh shs shrs unit units pc pcs piece pieces bonds st stk stck stück aktien anteile \
     actions titres parts acciones títulos azioni pz ações stuks aandelen aktier szt ks db шт 株 股 주";
-const CENTS: &str = "¢ c ct cts cent cents";
+const CENT_UNITS: &str = "¢ c ct cts cent cents";
 
 impl RowReader<'_> {
     /// Returns the asset that a cell's unit names, or `None` if the unit only confirms `stated`, the asset from the
@@ -33,8 +33,8 @@ impl RowReader<'_> {
         let symbol = stated.and_then(|asset| asset.split('@').next());
         match currency::of_local_name(unit)[..] {
             _ if matches!(unit, "p" | "pence") => Ok(Some("GBp")),
-            _ if is_among(CENTS) && heading.form == ValueForm::Hundredths => Ok(None),
-            _ if is_among(CENTS) => Err(self.in_hundredths(heading, value, unit)),
+            _ if is_among(CENT_UNITS) && heading.form == ValueForm::Hundredths => Ok(None),
+            _ if is_among(CENT_UNITS) => Err(self.in_hundredths(heading, value, unit)),
             _ if is_among(COUNTING_WORDS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
             // In a text cell, the unit may be a mistyped asset symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),

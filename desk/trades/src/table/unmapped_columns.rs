@@ -5,7 +5,7 @@ use super::words::{WordList, key_of, words_of};
 
 /// A column that is not read, and that no mapping ignores.
 #[derive(Debug, Clone)]
-pub(super) struct UnreadColumn {
+pub(super) struct UnmappedColumn {
     pub(super) index: usize,
     pub(super) topic: ColumnTopic,
     /// Whether the column's dates belong to a security or an order, such as a maturity date.
@@ -26,9 +26,9 @@ pub(super) enum ColumnTopic {
     Status,
     Version,
     /// The kind of transaction.
-    Kind,
+    TransactionType,
     /// The reference of an earlier row that this row may correct.
-    Original,
+    OriginalReference,
     SettlementDate,
     Currency,
     /// How a price is quoted, or what it is multiplied by.
@@ -50,37 +50,37 @@ pub(super) enum ColumnTopic {
     /// Free text.
     Remark,
     /// Information that does not affect settlement.
-    Harmless,
+    Irrelevant,
     /// The heading gives no hint, so the column is judged by its values.
     Unknown,
 }
 
-const DATES: WordList = WordList("date dt day time by on *datum tag fecha data");
-const PERIODS: WordList = WordList("days cycle period lag offset tage");
+const DATE_WORDS: WordList = WordList("date dt day time by on *datum tag fecha data");
+const PERIOD_WORDS: WordList = WordList("days cycle period lag offset tage");
 /// Words that denote a settlement date if they are the whole heading.
-const DUE: WordList = WordList("isd csd sd vd due settles fallig termin echeance scadenza vencimiento");
-pub(super) const SETTLING: WordList = WordList(
+const DUE_DATE_HEADINGS: WordList = WordList("isd csd sd vd due settles fallig termin echeance scadenza vencimiento");
+pub(super) const SETTLEMENT_WORDS: WordList = WordList(
     "settl* sett stl value val pay* due deliver* effective release* *valuta fallig* *zahlung wertstellung reglement valeur \
      liquidacion pago regolamento",
 );
-pub(super) const FAR_DATES: WordList = WordList(
+pub(super) const NON_SETTLEMENT_DATE_WORDS: WordList = WordList(
     "matur* mty coupon* kupon* cupon endfalligkeit redemption call put reset expir* *validuntil *goodtill *verfall dividend",
 );
-const PAYS_OR_RECEIVES: WordList = WordList("payrec* payorrec* recpay* receivepay* payablerec* pr");
-const CODES: WordList = WordList("id no nr num *nummer number ref reference code row line seq* account zip");
-const EARLIER: WordList = WordList("orig* prev* prior old former linked ursprung*");
-const KINDS: WordList = WordList("type typ kind art tipo function event activity movement operation");
-const TRANSACTIONS: WordList =
+const PAY_RECEIVE_HEADINGS: WordList = WordList("payrec* payorrec* recpay* receivepay* payablerec* pr");
+const IDENTIFIER_WORDS: WordList = WordList("id no nr num *nummer number ref reference code row line seq* account zip");
+const ORIGINAL_REFERENCE_WORDS: WordList = WordList("orig* prev* prior old former linked ursprung*");
+const TYPE_WORDS: WordList = WordList("type typ kind art tipo function event activity movement operation");
+const TRANSACTION_WORDS: WordList =
     WordList("trans transaction txn tran tx trade deal instruction record entry payment exec");
-pub(super) const OWNERS: WordList = WordList(
+pub(super) const OWNER_WORDS: WordList = WordList(
     "account acct acc ac portfolio fund client customer owner entity behalf firm company member participant *konto \
      *depot kunde* fonds mandant compte portefeuille cuenta cartera cliente titular conto portafoglio rekening",
 );
-pub(super) const OTHER_SIDE: WordList =
+pub(super) const COUNTERPARTY_WORDS: WordList =
     WordList("counter* cpty contra* benefici* payee creditor their to kontrahent* gegen* empfanger* contrepartie");
 
 /// The keywords of each topic. The first topic that matches a word in the heading applies.
-const TOPICS: [(ColumnTopic, WordList); 22] = [
+const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
     (ColumnTopic::Remark, WordList("*comment remark* memo narrative *bemerkung *kommentar observacion*")),
     (
         ColumnTopic::Flag,
@@ -107,7 +107,7 @@ const TOPICS: [(ColumnTopic, WordList); 22] = [
         ),
     ),
     (
-        ColumnTopic::Harmless,
+        ColumnTopic::Irrelevant,
         WordList("taxid vatid vatno interestrate zinssatz accrueddays openclose *solicited capacity liquidity"),
     ),
     (
@@ -123,7 +123,7 @@ const TOPICS: [(ColumnTopic, WordList); 22] = [
         WordList("maturity* coupon* kupon* cupon ytm yield rendite endfalligkeit duration convexity"),
     ),
     (
-        ColumnTopic::Harmless,
+        ColumnTopic::Irrelevant,
         WordList(
             "trader* dealer handler haendler salesperson user* operator author manager by venue exchange market mic borse* \
              handelsplatz bourse mercado email phone street city country sector industry rating spread issuer emittent \
@@ -153,7 +153,7 @@ const TOPICS: [(ColumnTopic, WordList); 22] = [
             "approv* confirmed affirmed release* authori* matched active valid verified settle pay freig* valide aprobado",
         ),
     ),
-    (ColumnTopic::Owner, OWNERS),
+    (ColumnTopic::Owner, OWNER_WORDS),
     (ColumnTopic::Quantity, WordList("filled remaining outstanding unsettled")),
     (ColumnTopic::Name, WordList("name securitydescription *bezeichnung nom nombre")),
     (
@@ -164,28 +164,35 @@ const TOPICS: [(ColumnTopic, WordList); 22] = [
     ),
 ];
 
-impl UnreadColumn {
+impl UnmappedColumn {
     pub(super) fn new(index: usize, name: &str, known: Option<&ColumnHeading>) -> Self {
-        let by_words = || TOPICS.iter().find(|(_, words)| words.is_in(name)).map(|(topic, _)| *topic);
+        let by_words = || TOPIC_KEYWORDS.iter().find(|(_, words)| words.is_in(name)).map(|(topic, _)| *topic);
         let topic = match (known, by_words()) {
             (Some(known), _) => ColumnTopic::Known(known.column),
             (None, Some(topic @ (ColumnTopic::Flag | ColumnTopic::Status))) => topic,
-            (None, _) if DATES.is_in(name) && SETTLING.is_in(name) && !key_of(name).contains("coupon") => {
+            (None, _) if DATE_WORDS.is_in(name) && SETTLEMENT_WORDS.is_in(name) && !key_of(name).contains("coupon") => {
                 ColumnTopic::SettlementDate
             }
-            (None, _) if DUE.has(&key_of(name)) || (PERIODS.is_in(name) && SETTLING.is_in(name)) => {
+            (None, _)
+                if DUE_DATE_HEADINGS.has(&key_of(name))
+                    || (PERIOD_WORDS.is_in(name) && SETTLEMENT_WORDS.is_in(name)) =>
+            {
                 ColumnTopic::SettlementDate
             }
-            (None, _) if EARLIER.is_in(name) && CODES.is_in(name) && !WordList("originat* order").is_in(name) => {
-                ColumnTopic::Original
+            (None, _)
+                if ORIGINAL_REFERENCE_WORDS.is_in(name)
+                    && IDENTIFIER_WORDS.is_in(name)
+                    && !WordList("originat* order").is_in(name) =>
+            {
+                ColumnTopic::OriginalReference
             }
-            (None, _) if PAYS_OR_RECEIVES.has(&key_of(name)) => ColumnTopic::Direction,
-            (None, _) if names_a_kind(name) => ColumnTopic::Kind,
-            (None, Some(ColumnTopic::Owner)) if OTHER_SIDE.is_in(name) => ColumnTopic::Name,
+            (None, _) if PAY_RECEIVE_HEADINGS.has(&key_of(name)) => ColumnTopic::Direction,
+            (None, _) if names_a_kind(name) => ColumnTopic::TransactionType,
+            (None, Some(ColumnTopic::Owner)) if COUNTERPARTY_WORDS.is_in(name) => ColumnTopic::Name,
             (None, topic) => topic.unwrap_or(ColumnTopic::Unknown),
         };
-        let has_far_dates = FAR_DATES.is_in(name) && topic != ColumnTopic::SettlementDate;
-        Self { index, topic, has_far_dates, has_codes: CODES.is_in(name) }
+        let has_far_dates = NON_SETTLEMENT_DATE_WORDS.is_in(name) && topic != ColumnTopic::SettlementDate;
+        Self { index, topic, has_far_dates, has_codes: IDENTIFIER_WORDS.is_in(name) }
     }
 
     /// Returns a sort key that is lower the more likely a column with this heading is to have `meaning`.
@@ -196,7 +203,7 @@ impl UnreadColumn {
             (ColumnTopic::Amount, "amount*"),
             (ColumnTopic::Gross, "amount*"),
             (ColumnTopic::Quantity, "quantity*"),
-            (ColumnTopic::Kind, "side action"),
+            (ColumnTopic::TransactionType, "side action"),
             (ColumnTopic::Direction, "side action"),
         ];
         let fits_topic = meanings.iter().any(|(topic, names)| *topic == self.topic && WordList(names).has(meaning))
@@ -219,5 +226,7 @@ impl UnreadColumn {
 fn names_a_kind(name: &str) -> bool {
     let words = words_of(name);
     let is_code = words.len() == 2 && words[1] == "code" && words[0].starts_with("tran");
-    is_code || (words.iter().any(|it| KINDS.has(it)) && words.iter().all(|it| KINDS.has(it) || TRANSACTIONS.has(it)))
+    is_code
+        || (words.iter().any(|it| TYPE_WORDS.has(it))
+            && words.iter().all(|it| TYPE_WORDS.has(it) || TRANSACTION_WORDS.has(it)))
 }

@@ -190,7 +190,7 @@ impl FormatSection {
 
     /// Reads the first token of a code, and returns the rest.
     fn take<'a>(&mut self, code: &'a str) -> &'a str {
-        const PLACES: [char; 3] = ['0', '#', '?'];
+        const PLACEHOLDERS: [char; 3] = ['0', '#', '?'];
         if let Some((_, rest)) = code.split_at_checked(7).filter(|(word, _)| word.eq_ignore_ascii_case("General")) {
             self.pattern.push(None);
             return rest;
@@ -215,7 +215,7 @@ impl FormatSection {
                 self.is_for_text = true;
                 self.pattern.push(None);
             }
-            '.' | '٫' if !self.has_point && (follows_digit || rest.starts_with(PLACES)) => {
+            '.' | '٫' if !self.has_point && (follows_digit || rest.starts_with(PLACEHOLDERS)) => {
                 self.pattern.extend((!follows_digit).then_some(None));
                 (self.has_point, self.decimals) = (true, Some(0));
             }

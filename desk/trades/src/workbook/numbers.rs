@@ -8,7 +8,7 @@ use super::sheets::{CellKind, SheetCell};
 use crate::decimal::Decimal;
 
 /// Spreadsheets store 15 significant digits, so an integer of this size or larger may have lost precision.
-const EXACT_MAX: f64 = 1e15;
+const EXACT_VALUE_MAX: f64 = 1e15;
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The epoch of a workbook's date serial numbers.
@@ -55,7 +55,7 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
 
 /// Recovers the intended absolute decimal value, discarding floating-point error beyond the 15th digit.
 pub(super) fn exact(value: f64, is_percentage: bool) -> Option<Decimal> {
-    let value = Some(value.abs()).filter(|value| *value < EXACT_MAX)?;
+    let value = Some(value.abs()).filter(|value| *value < EXACT_VALUE_MAX)?;
     let with_digits = |digits: usize| format!("{value:.*e}", digits - 1).parse::<f64>().ok();
     // Treat the tail as floating-point error only if rounding to 13 and to 15 digits gives the same value.
     let meant = with_digits(15).filter(|rounded| Some(*rounded) == with_digits(13)).unwrap_or(value);

@@ -9,7 +9,7 @@ use super::archive::XmlItem::{Close, Open, Text};
 use super::archive::{WorkbookArchive, XmlAttributes, XmlItem, append};
 use super::format::NumberFormat;
 use super::numbers::{DateSystem, exact, number_cell};
-use super::sheets::{COLUMNS_MAX, NO_VALUE, ROW_BYTES_MAX, SheetCell, SheetWriter, check_sheet_count};
+use super::sheets::{COLUMNS_MAX, MISSING_FORMULA_VALUE, ROW_BYTES_MAX, SheetCell, SheetWriter, check_sheet_count};
 use super::{damaged, encrypted};
 use crate::decimal::Decimal;
 use crate::fault::UnreadableFile;
@@ -179,7 +179,7 @@ impl OdsCell {
             (Some("boolean"), Some(value)) => SheetCell::boolean(!matches!(value.as_str(), "false" | "0")),
             (Some("string"), Some(value)) if self.shown.is_empty() => SheetCell::text(value),
             (kind, _) if self.has_formula && self.paragraphs == 0 && kind != Some("string") => {
-                SheetCell::text(NO_VALUE)
+                SheetCell::text(MISSING_FORMULA_VALUE)
             }
             _ => SheetCell::text(&self.shown),
         })

@@ -8,11 +8,11 @@ use super::{MIB, damaged, too_large};
 use crate::fault::{UnreadableFile, quoted};
 
 /// Marks the start of a numeric cell, and separates its representations.
-const NUMBER: char = '\u{1}';
-const DATE: char = '\u{2}';
-const FORMATTED_TEXT: char = '\u{4}';
+const NUMBER_MARKER: char = '\u{1}';
+const DATE_MARKER: char = '\u{2}';
+const FORMATTED_TEXT_MARKER: char = '\u{4}';
 /// Marks the start of a row that is hidden or filtered out.
-pub(crate) const HIDDEN_ROW: char = '\u{3}';
+pub(crate) const HIDDEN_ROW_MARKER: char = '\u{3}';
 pub(super) const SHEETS_MAX: usize = 256;
 /// The maximum number of rows in a sheet, which matches Excel's limit.
 pub(super) const ROWS_MAX: u64 = 1_048_576;
@@ -22,10 +22,10 @@ pub(super) const COLUMNS_MAX: u64 = 1_024;
 pub(super) const ROW_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of merged ranges recorded per column and per sheet. A single range in the data rows is enough to
 /// refuse the sheet.
-const MERGED_MAX: (usize, usize) = (32, 1_024);
+const MERGED_RANGES_MAX: (usize, usize) = (32, 1_024);
 /// The placeholder for a formula without a saved result. It looks like a spreadsheet error so that it is never read as
 /// a value.
-pub(super) const NO_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
+pub(super) const MISSING_FORMULA_VALUE: &str = "#FORMULA WITHOUT A SAVED VALUE!";
 
 #[derive(Debug, Clone)]
 pub(crate) struct UnpackedSheet {
@@ -89,18 +89,20 @@ impl SheetCell {
     }
 
     fn marked(&self) -> String {
-        let plain = |text: &str| text.replace([NUMBER, DATE, FORMATTED_TEXT, HIDDEN_ROW], "\u{fffd}");
+        let plain = |text: &str| {
+            text.replace([NUMBER_MARKER, DATE_MARKER, FORMATTED_TEXT_MARKER, HIDDEN_ROW_MARKER], "\u{fffd}")
+        };
         let text = plain(&self.text);
         match &self.kind {
             None => text,
-            Some(CellKind::Date) => format!("{DATE}{text}"),
+            Some(CellKind::Date) => format!("{DATE_MARKER}{text}"),
             Some(CellKind::FormattedText { shown }) => {
-                format!("{FORMATTED_TEXT}{text}{FORMATTED_TEXT}{}", plain(shown))
+                format!("{FORMATTED_TEXT_MARKER}{text}{FORMATTED_TEXT_MARKER}{}", plain(shown))
             }
             Some(CellKind::Number { shown, label, local_currency }) => {
                 let [shown, label, currency] =
                     [shown, label, local_currency].map(|form| plain(form.as_deref().unwrap_or_default()));
-                format!("{NUMBER}{text}{NUMBER}{shown}{NUMBER}{label}{NUMBER}{currency}")
+                format!("{NUMBER_MARKER}{text}{NUMBER_MARKER}{shown}{NUMBER_MARKER}{label}{NUMBER_MARKER}{currency}")
             }
         }
     }
@@ -108,16 +110,19 @@ impl SheetCell {
 
 /// Removes the type markers from an unpacked cell and returns the cell's type.
 pub(crate) fn take_kind(cell: &mut String) -> Option<CellKind> {
-    if cell.starts_with(DATE) {
+    if cell.starts_with(DATE_MARKER) {
         cell.remove(0);
         return Some(CellKind::Date);
     }
-    if let Some((text, shown)) = cell.strip_prefix(FORMATTED_TEXT).and_then(|rest| rest.split_once(FORMATTED_TEXT)) {
+    if let Some((text, shown)) =
+        cell.strip_prefix(FORMATTED_TEXT_MARKER).and_then(|rest| rest.split_once(FORMATTED_TEXT_MARKER))
+    {
         let shown = shown.to_owned();
         *cell = text.to_owned();
         return Some(CellKind::FormattedText { shown });
     }
-    let mut forms = cell.strip_prefix(NUMBER)?.split(NUMBER).map(|form| (!form.is_empty()).then(|| form.to_owned()));
+    let mut forms =
+        cell.strip_prefix(NUMBER_MARKER)?.split(NUMBER_MARKER).map(|form| (!form.is_empty()).then(|| form.to_owned()));
     let (text, shown, label, local_currency) = (forms.next()??, forms.next()?, forms.next()?, forms.next()?);
     *cell = text;
     Some(CellKind::Number { shown, label, local_currency })
@@ -177,8 +182,9 @@ impl<'a> SheetWriter<'a> {
 
     pub(super) fn merged(&mut self, rows: Range<u64>, column: u64) {
         let Some(all) = self.sheets.last_mut().map(|sheet| &mut sheet.merged) else { return };
-        let has_room =
-            || all.len() < MERGED_MAX.1 && all.iter().filter(|it| it.column == column).count() < MERGED_MAX.0;
+        let has_room = || {
+            all.len() < MERGED_RANGES_MAX.1 && all.iter().filter(|it| it.column == column).count() < MERGED_RANGES_MAX.0
+        };
         if rows.end > rows.start + 1 && has_room() {
             all.push(MergedCells { rows, column });
         }
@@ -195,7 +201,7 @@ impl<'a> SheetWriter<'a> {
         let gap = rows.start.checked_sub(self.rows).ok_or_else(|| damaged("its rows are out of order"))?;
         let mut row = std::mem::take(&mut self.row) + "\n";
         if is_hidden {
-            row.insert(usize::from(row.starts_with('"')), HIDDEN_ROW);
+            row.insert(usize::from(row.starts_with('"')), HIDDEN_ROW_MARKER);
         }
         self.written_bytes += gap + (rows.end - rows.start) * u64::try_from(row.len()).unwrap_or(MIB);
         if self.written_bytes > self.bytes_max {

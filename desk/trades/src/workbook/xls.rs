@@ -6,7 +6,7 @@ use std::io::{Read, Seek};
 use cfb::CompoundFile;
 
 use super::numbers::DateSystem;
-use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
+use super::sheets::{MISSING_FORMULA_VALUE, SheetCell, SheetWriter, check_sheet_count};
 use super::styles::CellStyles;
 use super::{MIB, damaged, encrypted, refused, too_large};
 use crate::fault::UnreadableFile;
@@ -19,31 +19,31 @@ const BIFF8: u16 = 0x0600;
 /// The encoding of the empty string `""` in a compiled formula.
 const EMPTY_TEXT: [u8; 2] = [0x17, 0];
 
-const FORMULA: u16 = 0x0006;
-const END: u16 = 0x000A;
-const DATE_1904: u16 = 0x0022;
-const PASSWORD: u16 = 0x002F;
-const CONTINUE: u16 = 0x003C;
-const SHEET: u16 = 0x0085;
-const SHORT_NUMBERS: u16 = 0x00BD;
-const STYLE: u16 = 0x00E0;
-const MERGED: u16 = 0x00E5;
-const SHARED_TEXTS: u16 = 0x00FC;
-const SHARED_TEXT: u16 = 0x00FD;
-const NUMBER: u16 = 0x0203;
-const TEXT: u16 = 0x0204;
-const RICH_TEXT: u16 = 0x00D6;
-const BOOLEAN_OR_ERROR: u16 = 0x0205;
-const FORMULA_TEXT: u16 = 0x0207;
-const ROW: u16 = 0x0208;
-const SHORT_NUMBER: u16 = 0x027E;
-const FORMAT: u16 = 0x041E;
-const BEGIN: u16 = 0x0809;
+const FORMULA_RECORD: u16 = 0x0006;
+const END_RECORD: u16 = 0x000A;
+const DATE_1904_RECORD: u16 = 0x0022;
+const PASSWORD_RECORD: u16 = 0x002F;
+const CONTINUE_RECORD: u16 = 0x003C;
+const SHEET_RECORD: u16 = 0x0085;
+const MULTIPLE_RK_RECORD: u16 = 0x00BD;
+const STYLE_RECORD: u16 = 0x00E0;
+const MERGED_CELLS_RECORD: u16 = 0x00E5;
+const STRING_TABLE_RECORD: u16 = 0x00FC;
+const SHARED_STRING_RECORD: u16 = 0x00FD;
+const NUMBER_RECORD: u16 = 0x0203;
+const TEXT_RECORD: u16 = 0x0204;
+const RICH_TEXT_RECORD: u16 = 0x00D6;
+const BOOLEAN_OR_ERROR_RECORD: u16 = 0x0205;
+const FORMULA_TEXT_RECORD: u16 = 0x0207;
+const ROW_RECORD: u16 = 0x0208;
+const RK_NUMBER_RECORD: u16 = 0x027E;
+const FORMAT_RECORD: u16 = 0x041E;
+const BEGIN_RECORD: u16 = 0x0809;
 
 pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
     let stream = workbook_stream(source, bytes)?;
     let (mut book, mut records) = (XlsBook::default(), XlsRecords(&stream));
-    if !matches!(records.next()?, (BEGIN, record) if record.clone().u16()? == BIFF8) {
+    if !matches!(records.next()?, (BEGIN_RECORD, record) if record.clone().u16()? == BIFF8) {
         return Err(too_old());
     }
     while book.take(records.next()?)? {}
@@ -103,7 +103,7 @@ impl<'a> XlsRecords<'a> {
 
 impl XlsRecord<'_> {
     fn continued(&mut self) -> Result<(), UnreadableFile> {
-        let (CONTINUE, next) = XlsRecords(self.following).next()? else { return Err(cut_off()) };
+        let (CONTINUE_RECORD, next) = XlsRecords(self.following).next()? else { return Err(cut_off()) };
         *self = next;
         Ok(())
     }
@@ -172,17 +172,17 @@ impl XlsBook {
     /// Applies a workbook-level record, and returns whether more records follow.
     fn take(&mut self, (kind, mut record): (u16, XlsRecord<'_>)) -> Result<bool, UnreadableFile> {
         match kind {
-            PASSWORD => return Err(encrypted()),
-            DATE_1904 => self.counts_from_1904 = record.u16()? == 1,
-            FORMAT => self.styles.add_format(u32::from(record.u16()?), &record.text()?)?,
-            STYLE => self.styles.add_style(u32::from(record.u16().and_then(|_font| record.u16())?))?,
-            SHEET => {
+            PASSWORD_RECORD => return Err(encrypted()),
+            DATE_1904_RECORD => self.counts_from_1904 = record.u16()? == 1,
+            FORMAT_RECORD => self.styles.add_format(u32::from(record.u16()?), &record.text()?)?,
+            STYLE_RECORD => self.styles.add_style(u32::from(record.u16().and_then(|_font| record.u16())?))?,
+            SHEET_RECORD => {
                 check_sheet_count(self.sheets.len())?;
                 let (start, [visibility, kind, length]) = (record.index()?, record.bytes()?);
                 let name = record.text_of(u16::from(length))?;
                 self.sheets.extend((kind == 0).then_some((start, name, visibility & 3 != 0)));
             }
-            SHARED_TEXTS => {
+            STRING_TABLE_RECORD => {
                 let count = record.index().and_then(|_uses| record.index())?;
                 if self.texts.len() + count > CELLS_MAX {
                     return Err(too_large(format!("it has more than {CELLS_MAX} strings")));
@@ -191,7 +191,7 @@ impl XlsBook {
             }
             _ => {}
         }
-        Ok(kind != END)
+        Ok(kind != END_RECORD)
     }
 }
 
@@ -221,10 +221,10 @@ impl XlsSheet {
         let (mut sheet, mut depth) = (Self::default(), 0_usize);
         loop {
             match (records.next()?, depth) {
-                ((BEGIN, _), _) => depth += 1,
+                ((BEGIN_RECORD, _), _) => depth += 1,
                 (_, 0) => return Err(damaged("a sheet is missing")),
-                ((END, _), 1) => return Ok(sheet),
-                ((END, _), _) => depth -= 1,
+                ((END_RECORD, _), 1) => return Ok(sheet),
+                ((END_RECORD, _), _) => depth -= 1,
                 ((kind, record), 1) => sheet.take(kind, record)?,
                 _ => {}
             }
@@ -236,32 +236,39 @@ impl XlsSheet {
 
     fn take(&mut self, kind: u16, mut record: XlsRecord<'_>) -> Result<(), UnreadableFile> {
         match kind {
-            ROW => {
+            ROW_RECORD => {
                 let (row, [.., flags]) = (record.u16()?, record.bytes::<11>()?);
                 self.hidden_rows.extend((flags & 0x20 != 0).then_some(row));
             }
-            MERGED => {
+            MERGED_CELLS_RECORD => {
                 for _ in 0..record.u16()? {
                     let [top, bottom, left, _right] = [record.u16()?, record.u16()?, record.u16()?, record.u16()?];
                     self.merged.push([top, bottom, left]);
                 }
             }
-            FORMULA_TEXT => {
+            FORMULA_TEXT_RECORD => {
                 let text = XlsValue::Text(record.text()?.into());
                 self.cells.entry(self.last_formula).and_modify(|(_, value)| *value = text);
             }
-            SHORT_NUMBERS => {
+            MULTIPLE_RK_RECORD => {
                 let (row, first) = (record.u16()?, record.u16()?);
                 for column in (first..=u16::MAX).take(record.data.len() / 6) {
                     self.cells.insert((row, column), (record.u16()?, XlsValue::Number(record.short_number()?)));
                 }
             }
-            NUMBER | SHORT_NUMBER | SHARED_TEXT | TEXT | RICH_TEXT | BOOLEAN_OR_ERROR | FORMULA => {
+            NUMBER_RECORD
+            | RK_NUMBER_RECORD
+            | SHARED_STRING_RECORD
+            | TEXT_RECORD
+            | RICH_TEXT_RECORD
+            | BOOLEAN_OR_ERROR_RECORD
+            | FORMULA_RECORD => {
                 let (place, style) = ((record.u16()?, record.u16()?), record.u16()?);
                 let has_empty_text =
                     record.data.get(16..).is_some_and(|code| code.windows(2).any(|it| it == EMPTY_TEXT));
                 let value = value(kind, record)?;
-                self.is_computed |= kind == FORMULA && (has_empty_text || !matches!(value, XlsValue::EmptyResult));
+                self.is_computed |=
+                    kind == FORMULA_RECORD && (has_empty_text || !matches!(value, XlsValue::EmptyResult));
                 self.cells.insert(place, (style, value));
                 self.last_formula = place;
             }
@@ -284,7 +291,7 @@ impl XlsSheet {
                     book.texts.get(index).ok_or_else(|| damaged("the text of a cell is missing"))?,
                 ),
                 XlsValue::Text(text) => book.styles.text_cell(usize::from(style), &text),
-                XlsValue::EmptyResult => SheetCell::text(if self.is_computed { "" } else { NO_VALUE }),
+                XlsValue::EmptyResult => SheetCell::text(if self.is_computed { "" } else { MISSING_FORMULA_VALUE }),
             };
             writer.cell(u64::from(column), &cell)?;
             if cells.peek().is_none_or(|((next, _), _)| *next != row) {
@@ -306,15 +313,15 @@ fn value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFil
         _ => "#VALUE!",
     };
     Ok(match kind {
-        SHORT_NUMBER => XlsValue::Number(record.short_number()?),
-        SHARED_TEXT => XlsValue::Shared(record.index()?),
-        TEXT | RICH_TEXT => XlsValue::Text(record.text()?.into()),
-        BOOLEAN_OR_ERROR => XlsValue::Text(flag(record.bytes()?).into()),
+        RK_NUMBER_RECORD => XlsValue::Number(record.short_number()?),
+        SHARED_STRING_RECORD => XlsValue::Shared(record.index()?),
+        TEXT_RECORD | RICH_TEXT_RECORD => XlsValue::Text(record.text()?.into()),
+        BOOLEAN_OR_ERROR_RECORD => XlsValue::Text(flag(record.bytes()?).into()),
         _ => match record.bytes::<8>()? {
             [result @ (1 | 2), _, value, .., 0xFF, 0xFF] => XlsValue::Text(flag([value, result - 1]).into()),
             [3, .., 0xFF, 0xFF] => XlsValue::EmptyResult,
             // The formula's string result follows in a separate record.
-            [.., 0xFF, 0xFF] => XlsValue::Text(NO_VALUE.into()),
+            [.., 0xFF, 0xFF] => XlsValue::Text(MISSING_FORMULA_VALUE.into()),
             bytes => XlsValue::Number(f64::from_le_bytes(bytes)),
         },
     })

@@ -6,14 +6,14 @@ use std::io::{Read, Seek};
 use super::archive::XmlItem::{Close, Open, Text};
 use super::archive::{WorkbookArchive, XmlItem, append};
 use super::numbers::DateSystem;
-use super::sheets::{NO_VALUE, SheetCell, SheetWriter, check_sheet_count};
+use super::sheets::{MISSING_FORMULA_VALUE, SheetCell, SheetWriter, check_sheet_count};
 use super::styles::CellStyles;
 use super::{damaged, too_large};
 use crate::fault::{UnreadableFile, cell_name};
 
 /// The maximum size of the shared string table, which is held in memory. Allows a million strings of about 50 bytes
 /// each.
-pub(super) const SHARED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(super) const SHARED_STRINGS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The maximum length of a stored name or path, in bytes.
 const NAME_BYTES_MAX: usize = 512;
 
@@ -57,7 +57,7 @@ pub(super) fn unpack<R: Read + Seek>(
     for (name, id, is_hidden) in sheets {
         writer.begin_sheet(&name, is_hidden)?;
         let mut sheet =
-            XlsxSheet { strings: &strings, styles: &styles, system, is_computed, place: XlsxPlace::default() };
+            XlsxSheet { strings: &strings, styles: &styles, system, is_computed, place: XlsxCursor::default() };
         archive.walk(paths.get(&id).ok_or_else(|| damaged("a sheet is missing"))?, |item| sheet.take(item, writer))?;
     }
     Ok(())
@@ -109,7 +109,7 @@ impl SharedStrings {
         archive.walk(path, |item| {
             if let Close(b"si") = item {
                 let text = next.finish();
-                if all.text.len() + text.len() + size_of_val(all.ends.as_slice()) > SHARED_BYTES_MAX {
+                if all.text.len() + text.len() + size_of_val(all.ends.as_slice()) > SHARED_STRINGS_BYTES_MAX {
                     return Err(too_large("its strings take more than 64 MiB"));
                 }
                 all.text.push_str(&text);
@@ -145,7 +145,7 @@ fn read_styles<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> 
 
 /// The row and the cell that are being read.
 #[derive(Default)]
-struct XlsxPlace {
+struct XlsxCursor {
     row: u64,
     is_hidden: bool,
     column: u64,
@@ -165,7 +165,7 @@ struct XlsxSheet<'a> {
     /// Whether saved formula results are real. Libraries that do not evaluate formulas save 0 for each, and request
     /// recalculation on load.
     is_computed: bool,
-    place: XlsxPlace,
+    place: XlsxCursor,
 }
 
 impl XlsxSheet<'_> {
@@ -220,9 +220,13 @@ impl XlsxSheet<'_> {
             (kind, value, _) => (kind, value.unwrap_or_default()),
         };
         Ok(match kind {
-            _ if self.place.has_formula && !self.is_computed && text.trim() == "0" => SheetCell::text(NO_VALUE),
+            _ if self.place.has_formula && !self.is_computed && text.trim() == "0" => {
+                SheetCell::text(MISSING_FORMULA_VALUE)
+            }
             Some("str" | "inlineStr") => self.styles.text_cell(self.place.style, &text),
-            _ if text.trim().is_empty() => SheetCell::text(if self.place.has_formula { NO_VALUE } else { "" }),
+            _ if text.trim().is_empty() => {
+                SheetCell::text(if self.place.has_formula { MISSING_FORMULA_VALUE } else { "" })
+            }
             Some("s") => {
                 let shared = text.trim().parse().ok().and_then(|index| self.strings.get(index));
                 self.styles.text_cell(self.place.style, shared.ok_or_else(|| damaged("the text of a cell is missing"))?)

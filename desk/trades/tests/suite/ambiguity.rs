@@ -1,9 +1,11 @@
 //! Tests ambiguities that are detected from the values in other columns and rows, regardless of their headings.
 
-use crate::columns::{BOTH_SIDES, BY_AMOUNT, BY_NET_AMOUNT, BY_PRICE, PAYMENT, expect_all, with};
+use crate::columns::{
+    PAYMENT, TRADE_WITH_AMOUNT, TRADE_WITH_NET_AMOUNT, TRADE_WITH_PRICE, TWO_SIDED_TRADE, expect_all, with,
+};
 use crate::reading::{MESSAGES, read, read_answered};
 
-const BOND: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10000;X;103.05;EUR"];
+const BOND_TRADE: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10000;X;103.05;EUR"];
 
 /// Adds each `|`-separated set of columns to `base` in turn, and asserts that the result contains `expected`.
 fn expect_each(base: [&str; 2], columns: &str, expected: &'static str) {
@@ -19,11 +21,11 @@ fn any_sign_of_a_bond_questions_a_bare_price() {
     let signs = "Market Value=10305.00|Market Value=10412.33|Wartość=10305|Order No=10305|Nominal=10000|Par Value=10000|\
         Clean Price=103.05|Accrued Interest=0.00|SecurityType=CORP|Asset Class=FI|Description=Bund 2.5% 15/02/2031|\
         Security Name=ACME 4.25 02/15/31|Papier=Reverse Convertible 2.5% 2031|Interest Rate=2.5";
-    expect_each(BOND, signs, "rest of its row: read it as price in percent (columns=price:price_in_percent)");
-    expect_each(BOND, "Wartość=10412", "is not the amount that would settle");
-    expect_each(BOND, "Name=Microsoft Corp|Row=103|Market Value=1030500.00", "T: alice 1030500");
-    assert!(read(BOND.join("\n").replace(";X;", ";XS0000000009;"))[0].contains("may be in per cent"));
-    assert!(read_answered(with(BOND, "Accrued=1.50"), "columns=accrued:added_amount")[0].contains("per cent"));
+    expect_each(BOND_TRADE, signs, "rest of its row: read it as price in percent (columns=price:price_in_percent)");
+    expect_each(BOND_TRADE, "Wartość=10412", "is not the amount that would settle");
+    expect_each(BOND_TRADE, "Name=Microsoft Corp|Row=103|Market Value=1030500.00", "T: alice 1030500");
+    assert!(read(BOND_TRADE.join("\n").replace(";X;", ";XS0000000009;"))[0].contains("may be in per cent"));
+    assert!(read_answered(with(BOND_TRADE, "Accrued=1.50"), "columns=accrued:added_amount")[0].contains("per cent"));
 }
 
 #[test]
@@ -43,7 +45,7 @@ fn a_remark_stops_its_row_wherever_it_says_so() {
     let remarks = "Comment=Trade was cancelled by client|Notes=Client cancelled|Description=Cancel per client request|\
         Comment=CXL - see Z-2|Text=CANCEL BUY 10 BUND|Memo=Please hold|Note=This trade is on hold|Bemerkung=Storno zu Z-0|\
         X=the client has cancelled this one";
-    expect_each(BY_NET_AMOUNT, remarks, "may mean that the row is not to be settled");
+    expect_each(TRADE_WITH_NET_AMOUNT, remarks, "may mean that the row is not to be settled");
 }
 
 #[test]
@@ -51,19 +53,23 @@ fn a_later_date_is_questioned_under_any_heading() {
     let dates = "Release Date=2099-01-01|Market Settlement=2099-01-01|Trader=2099-01-01|Name=2099-01-01|Settlement Cycle=2|\
         Settlement Days=30|Due=30 days|ISD=270115|ISD=72700|Settles=Jan 15|Kiedy=270120|Kiedy=46407|Kiedy=Jan 20|Kiedy=30 days|\
         Note=please settle on 20 January 2027|Note=value T+2";
-    expect_each(BY_NET_AMOUNT, dates, "may be a later settlement date");
+    expect_each(TRADE_WITH_NET_AMOUNT, dates, "may be a later settlement date");
 }
 
 #[test]
 fn a_column_that_contradicts_its_row_is_questioned() {
     let nothing = "Remaining Qty=0|Open Quantity=0|Filled Qty=0|Unsettled Amount=0.00";
-    expect_each(BY_NET_AMOUNT, nothing, "nothing is left to settle");
-    expect_each(BY_NET_AMOUNT, "Movement=DELI|Ruch=Deliver|Type=Sell Short|X=Short Sell", "the opposite direction");
+    expect_each(TRADE_WITH_NET_AMOUNT, nothing, "nothing is left to settle");
+    expect_each(
+        TRADE_WITH_NET_AMOUNT,
+        "Movement=DELI|Ruch=Deliver|Type=Sell Short|X=Short Sell",
+        "the opposite direction",
+    );
     let others = "Filled=4|Instruction Type=DFP|X=RFP|Trans Code=REV|Trans Code=ZZ|Function=PREA|Event Type=Trade Bust|\
         Event Type=Novation|Stato=Sospeso|Toestand=Geannuleerd|Статус=Отменена|状態=取消|Κατάσταση=Άκυρη|Original Trade ID=Z-0|\
         Orig Ref=Z-0|Payable=1200|Controvalore=1200|Kwota=1200|Conto=FUND-B|Book=FUND-B|ExecType=H|\
         Method=Against no payment|Linked Ref=Z-0|Balance Due=500.00|Environment=UAT";
-    expect_each(BY_NET_AMOUNT, others, "is not read, and ");
+    expect_each(TRADE_WITH_NET_AMOUNT, others, "is not read, and ");
     expect_each(PAYMENT, "Type=Credit note|Type=Direct Debit|Type=Deposit", "not an ordinary trade or payment");
 }
 
@@ -75,10 +81,10 @@ fn honest_columns_settle() {
         Expiry=2030-01-01|Description=Bund 2.5% 15/02/2031|Original Ref=T|Leaves Qty=0|Other Amount=0.00|Filled=10|Order Type=Stop|\
         Settlement Cycle=2;Value Date=2027-01-14|Note=held to maturity|Note=not cancelled|Order No=1100|Kwota=1000|\
         Trade Time=10:22:45|Created=10:11:59|Created=2027-01-14 10:11:59";
-    expect_each(BY_NET_AMOUNT, honest, "T: alice 1000.00 EUR <> bob 10 X");
+    expect_each(TRADE_WITH_NET_AMOUNT, honest, "T: alice 1000.00 EUR <> bob 10 X");
     expect_each(PAYMENT, "Type=SEPA Credit Transfer|Payment Type=Wire|Note=rent until 31.01.2027", "P: alice pay");
     let doubtful = "Status=Settlement done|Status=Pending approval|Status=Partially filled|Status=Pending release";
-    expect_each(BY_NET_AMOUNT, doubtful, "answer columns=status:ignore");
+    expect_each(TRADE_WITH_NET_AMOUNT, doubtful, "answer columns=status:ignore");
     let codes = "ref;to;amount;desk\nA;bob;1000 EUR;1100\nB;bob;5000 EUR;1100";
     assert_eq!(read(codes).len(), 2);
 }
@@ -86,14 +92,14 @@ fn honest_columns_settle() {
 #[test]
 fn the_first_answer_is_the_likely_one() {
     let priced =
-        |heading| BY_PRICE.join("\n").replace("price", heading).replace("ref;", "x;ref;").replace("T;", "a;T;");
+        |heading| TRADE_WITH_PRICE.join("\n").replace("price", heading).replace("ref;", "x;ref;").replace("T;", "a;T;");
     for (file, answer) in [
         (priced("Price (p)"), "price_p:price_in_hundredths"),
         (priced("Clean Price"), "clean_price:price_in_percent"),
         (priced("Avg Price"), "avg_price:price_per_unit"),
-        (with(BY_AMOUNT, "Commission=5.00"), "commission:charge"),
-        (with(BY_AMOUNT, "Accrued=5.00"), "accrued:added_amount"),
-        (with(BY_AMOUNT, "Beta=1.25"), "beta:ignore"),
+        (with(TRADE_WITH_AMOUNT, "Commission=5.00"), "commission:charge"),
+        (with(TRADE_WITH_AMOUNT, "Accrued=5.00"), "accrued:added_amount"),
+        (with(TRADE_WITH_AMOUNT, "Beta=1.25"), "beta:ignore"),
     ] {
         assert_eq!(first_answer(&file), answer);
     }
@@ -101,18 +107,21 @@ fn the_first_answer_is_the_likely_one() {
 
 #[test]
 fn a_charge_is_added_to_buys_and_deducted_from_sells() {
-    let file = with(BY_AMOUNT, "Fee=5.00") + "U;sell;bob;10;X;1000.00;EUR;5.00";
+    let file = with(TRADE_WITH_AMOUNT, "Fee=5.00") + "U;sell;bob;10;X;1000.00;EUR;5.00";
     assert_eq!(
         read_answered(file, "columns=fee:charge"),
         ["T: alice 1005.0 EUR <> bob 10 X", "U: alice 10 X <> bob 995.0 EUR"]
     );
-    assert!(read_answered(with(BOTH_SIDES, "Fee=5.00"), "columns=fee:charge")[0].contains("which party pays it"));
+    assert!(read_answered(with(TWO_SIDED_TRADE, "Fee=5.00"), "columns=fee:charge")[0].contains("which party pays it"));
 }
 
 #[test]
 fn a_hold_needs_no_date() {
-    assert_eq!(read(with(BY_AMOUNT, "Status=on hold;Value Date=TBD")), ["T: alice 1000.00 EUR <> bob 10 X held"]);
-    assert!(read(with(BY_AMOUNT, "Value Date=TBD"))[0].contains("is not a date"));
+    assert_eq!(
+        read(with(TRADE_WITH_AMOUNT, "Status=on hold;Value Date=TBD")),
+        ["T: alice 1000.00 EUR <> bob 10 X held"]
+    );
+    assert!(read(with(TRADE_WITH_AMOUNT, "Value Date=TBD"))[0].contains("is not a date"));
 }
 
 #[test]

@@ -4,10 +4,11 @@ use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
 
 use crate::reading::{options, read, read_answered, read_with, reviewed};
 
-pub(crate) const BY_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
-pub(crate) const BY_NET_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;net amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
-pub(crate) const BY_PRICE: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10;X;100.00;EUR"];
-pub(crate) const BOTH_SIDES: [&str; 2] = ["ref;buyer;seller;qty;isin;amount;ccy", "T;alice;bob;10;X;1000.00;EUR"];
+pub(crate) const TRADE_WITH_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
+pub(crate) const TRADE_WITH_NET_AMOUNT: [&str; 2] =
+    ["ref;side;cpty;qty;isin;net amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
+pub(crate) const TRADE_WITH_PRICE: [&str; 2] = ["ref;side;cpty;qty;isin;price;ccy", "T;buy;bob;10;X;100.00;EUR"];
+pub(crate) const TWO_SIDED_TRADE: [&str; 2] = ["ref;buyer;seller;qty;isin;amount;ccy", "T;alice;bob;10;X;1000.00;EUR"];
 pub(crate) const PAYMENT: [&str; 2] = ["ref;to;amount;ccy", "P;bob;1000.00;EUR"];
 const INSTRUCTION: [&str; 2] = ["action;ref;party;counterparty;deliver", "pay;P;alice;bob;1000.00 EUR"];
 
@@ -65,26 +66,26 @@ fn an_ordinary_export_raises_no_question() {
         Exchange=XETRA|Notes=Cancellation fee for May|Account=alice|Original Ref=|Settlement Type=Regular|Country=IN|Capacity=Agent|\
         Payment Method=Wire|Value Time=10:00|Settlement Location=Euroclear|Invoice Date=2027-01-02|Cost Center=4711|Department=Sales|\
         Tax ID=123456|Entered on=2027-01-02";
-    let mut cases: Vec<_> = [BY_AMOUNT, BY_PRICE, BOTH_SIDES, PAYMENT, INSTRUCTION]
+    let mut cases: Vec<_> = [TRADE_WITH_AMOUNT, TRADE_WITH_PRICE, TWO_SIDED_TRADE, PAYMENT, INSTRUCTION]
         .into_iter()
         .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
         .collect();
     let net = "Price=99.00;Commission=10.00|Gross Amount=990.00;Fees=4.00;Tax=6.00|Price=98.50|Amount=990.00;Fee=10.00|\
                Accrued Interest=12.00|Price=120;Price Currency=USD;FX Rate=0.8333|Maturity Date=2031-02-15;Coupon=2.5;Yield=2.61|\
                Security Name=Reverse Convertible 2.5% 2031|Interest Rate=2.5";
-    cases.extend(net.split('|').map(|more| (BY_NET_AMOUNT, more)));
+    cases.extend(net.split('|').map(|more| (TRADE_WITH_NET_AMOUNT, more)));
     let plain = "Price=100|Price=10000|Price=99.00;Fee=10.00|Principal=1000.00|Nominal=10|Amount=1000|ID=1|Price=50;Multiplier=2|\
                  Ticker=unknown|Dr/Cr=DR|Date=2027-01-02;Value Date=2027-01-14|Action=New|Action=Buy";
-    cases.extend(plain.split('|').map(|more| (BY_AMOUNT, more)));
+    cases.extend(plain.split('|').map(|more| (TRADE_WITH_AMOUNT, more)));
     cases.extend([
-        (BY_PRICE, "Factor=1.0"),
-        (BY_PRICE, "Gross=1000"),
-        (BY_PRICE, "Asset Class=Equity"),
-        (BY_PRICE, "Price Ccy=EUR"),
+        (TRADE_WITH_PRICE, "Factor=1.0"),
+        (TRADE_WITH_PRICE, "Gross=1000"),
+        (TRADE_WITH_PRICE, "Asset Class=Equity"),
+        (TRADE_WITH_PRICE, "Price Ccy=EUR"),
     ]);
     cases.extend([
-        (BOTH_SIDES, "Side=Buy"),
-        (BOTH_SIDES, "Account=4711"),
+        (TWO_SIDED_TRADE, "Side=Buy"),
+        (TWO_SIDED_TRADE, "Account=4711"),
         (PAYMENT, "D/C=D"),
         (PAYMENT, "Balance=-17.20"),
     ]);
@@ -102,18 +103,18 @@ fn a_column_that_could_change_a_row_is_a_question_whose_answers_all_work() {
         Actual Settlement Date=2027-01-14|Agent=carol|Fee=1.50|Gebühren=1.50|Frais=1.50|Comisión=1.50|Accrued=3|Total Due=1010|\
         X=999.50|X=USD 7|X=USD|Settle Ccy=USD|X=#REF!|Unit=thousands|Trade ID=other|Dr/Cr=CR|Sign=-|Kurswert=900|\
         Pay by=2099-01-15|Exchange Fee=1.50|Commission Rate=0.1%|Accrued Coupon=3.20|Venue=Cancelled";
-    let mut cases: Vec<_> = [BY_AMOUNT, BY_PRICE, BOTH_SIDES, PAYMENT, INSTRUCTION]
+    let mut cases: Vec<_> = [TRADE_WITH_AMOUNT, TRADE_WITH_PRICE, TWO_SIDED_TRADE, PAYMENT, INSTRUCTION]
         .into_iter()
         .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
         .collect();
     let plain = "Account=carol|Account=bob|Portfolio=4711|Depot=12|Compte=carol|Cuenta=carol|Price=90|Amount=900|Nominal=10000|\
                  Type=Sell|B/S=S|Counterparty=carol|Payer=bob|Price=100;Fee=5|Pool Factor=0.5|Underlying=BOND|Net=900|Signed Qty=-10";
-    cases.extend(plain.split('|').map(|more| (BY_AMOUNT, more)));
+    cases.extend(plain.split('|').map(|more| (TRADE_WITH_AMOUNT, more)));
     let priced = "Factor=0.8|Multiplier=100|Price Type=PCT|Asset Class=Bond|Maturity=2031-02-15|Price Currency=USD|\
                   Price Currency=GBp|FX Rate=1.1|Dirty Price=101.2|Price per=100";
-    cases.extend(priced.split('|').map(|more| (BY_PRICE, more)));
-    cases.extend(["Price=50", "Cash Amount=500", "Settlement Amount=990.00"].map(|more| (BY_NET_AMOUNT, more)));
-    cases.extend(["Side=Sell", "Party=carol", "Counterparty=carol"].map(|more| (BOTH_SIDES, more)));
+    cases.extend(priced.split('|').map(|more| (TRADE_WITH_PRICE, more)));
+    cases.extend(["Price=50", "Cash Amount=500", "Settlement Amount=990.00"].map(|more| (TRADE_WITH_NET_AMOUNT, more)));
+    cases.extend(["Side=Sell", "Party=carol", "Counterparty=carol"].map(|more| (TWO_SIDED_TRADE, more)));
     cases.extend(
         ["Type=Incoming", "Credit=1000.00", "Signed Amount=-1000.00", "Cpty=carol", "S/H=H"]
             .map(|more| (PAYMENT, more)),
@@ -163,14 +164,14 @@ fn a_mapping_says_what_a_column_means() {
             (priced("price", "99.5;EUR"), "", "columns=price:price_in_percent"),
             (priced("Price per 100", "99.5;EUR"), "price_per_100:price_in_percent", "alice 9.95 EUR"),
             (
-                with(BY_PRICE, "Accrued=2.50;Fee=0.5"),
+                with(TRADE_WITH_PRICE, "Accrued=2.50;Fee=0.5"),
                 "accrued:added_amount,fee:deducted_amount,price:price_per_unit",
                 "alice 1002.0 EUR",
             ),
-            (with(BY_PRICE, "Factor=0.8"), "factor:price_factor", "alice 800.0 EUR"),
-            (with(BY_AMOUNT, "Amount=900"), "", "(columns=column_8:amount,column_6:ignore)"),
-            (with(BY_AMOUNT, "Amount=900"), "column_8:amount,column_6:ignore", "alice 900 EUR"),
-            (with(BY_AMOUNT, "Fee=1"), "column_8:ignore", "has no column \"column_8\""),
+            (with(TRADE_WITH_PRICE, "Factor=0.8"), "factor:price_factor", "alice 800.0 EUR"),
+            (with(TRADE_WITH_AMOUNT, "Amount=900"), "", "(columns=column_8:amount,column_6:ignore)"),
+            (with(TRADE_WITH_AMOUNT, "Amount=900"), "column_8:amount,column_6:ignore", "alice 900 EUR"),
+            (with(TRADE_WITH_AMOUNT, "Fee=1"), "column_8:ignore", "has no column \"column_8\""),
             (with(PAYMENT, "S/H=H"), "s_h:debit_credit", "is not a debit"),
             (with(PAYMENT, "Gesperrt=J"), "gesperrt:hold", "EUR held"),
             (with(PAYMENT, "Fee=1"), "fee:ignore,tax:ignore", "P: alice pay bob 1000.00 EUR"),
@@ -223,7 +224,7 @@ fn rows_that_are_not_what_they_seem_do_not_settle() {
             (with(PAYMENT, "Status=####"), "may mean that the row is not to be settled"),
             (with(PAYMENT, "Status=New;Settlement Status=Cancelled"), "EUR cancelled"),
             (with(PAYMENT, "Hold=Y"), "EUR held"),
-            (with(BY_AMOUNT, "Action=Sell"), "contradicts the side"),
+            (with(TRADE_WITH_AMOUNT, "Action=Sell"), "contradicts the side"),
             (
                 "Referencia;Comprador;Vendedor;Cantidad;ISIN;Importe;Divisa\nT;alice;bob;1;X;5;EUR".to_owned(),
                 "bob 1 X <> alice 5 EUR",

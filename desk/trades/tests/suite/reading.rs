@@ -4,7 +4,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use trades::{
-    CalendarDay, FileLine, FileReview, KnownNames, LineDue, LineOrder, LineOutcome, LineStatus, ReadingOptions,
+    CalendarDay, FileLine, FileReview, LineDue, LineOrder, LineOutcome, LineStatus, NameResolver, ReadingOptions,
     ReviewFault,
 };
 
@@ -14,7 +14,7 @@ pub(crate) const MESSAGES: &str = include_str!("../../samples/sese.023.xml");
 #[derive(Debug)]
 struct TestNames;
 
-impl KnownNames for TestNames {
+impl NameResolver for TestNames {
     fn party(&self, name: &str) -> Option<String> {
         Some(name.to_lowercase()).filter(|name| ["alice", "bob", "carol", "total se"].contains(&name.as_str()))
     }

@@ -6,11 +6,11 @@ use std::io::Cursor;
 use std::process::Command;
 
 use quick_xml::events::Event;
-use trades::{KeptOutcome, KeptStatus, LineOutcome, LineReason, LineStatus, TradeDifference, review};
+use trades::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, review};
 
 use crate::reading::{MESSAGES, answer, options, outcome, read, settled};
 
-const ORDINARY: &str = include_str!("ordinary.sese.023.xml");
+const ORDINARY_MESSAGE: &str = include_str!("ordinary.sese.023.xml");
 
 /// The path of a published schema, such as `sese.023.001.11`.
 pub(crate) fn schema_path(name: &str) -> String {
@@ -87,12 +87,13 @@ fn every_element_is_read_harmless_or_refused_by_its_path() {
 
 #[test]
 fn an_ordinary_message_with_many_details_settles() {
-    assert_eq!(read(ORDINARY), ["TRADE-4711: AAAADEFFXXX 250000 DE0001102580 <> BBBBFRPPXXX 251234.56 EUR"]);
+    assert_eq!(read(ORDINARY_MESSAGE), ["TRADE-4711: AAAADEFFXXX 250000 DE0001102580 <> BBBBFRPPXXX 251234.56 EUR"]);
 }
 
 #[test]
 fn a_header_makes_a_copy_of_the_messages_behind_it() {
-    let message = &ORDINARY[ORDINARY.find("<Document").unwrap()..ORDINARY.find("</Envelope>").unwrap()];
+    let message =
+        &ORDINARY_MESSAGE[ORDINARY_MESSAGE.find("<Document").unwrap()..ORDINARY_MESSAGE.find("</Envelope>").unwrap()];
     for (shape, expected) in [
         ("<a>CM</a><a>M</a>", "copy, settles"),
         ("<a>CMM</a>", "copy, copy"),
@@ -198,12 +199,17 @@ fn answers_are_valid_against_the_published_schema() {
         ReceivedQuantity,
         Date,
     ];
-    let reasons =
-        [LineReason::Later, LineReason::Held, LineReason::Cancelled, LineReason::Reference, LineReason::Lacks];
+    let reasons = [
+        LineReason::FutureDate,
+        LineReason::Held,
+        LineReason::Cancelled,
+        LineReason::Reference,
+        LineReason::PartyInsufficientFunds,
+    ];
     let reasons = reasons
         .into_iter()
-        .chain([LineReason::CounterpartyLacks, LineReason::OtherReference])
-        .chain(differences.map(LineReason::Differs));
+        .chain([LineReason::CounterpartyInsufficientFunds, LineReason::OtherReference])
+        .chain(differences.map(LineReason::Mismatch));
     let reasons: Vec<Option<LineReason>> = reasons.map(Some).chain([None]).collect();
     let detail = "<a & \u{1}> ".repeat(50);
     let mut outcomes = vec![
@@ -213,13 +219,14 @@ fn answers_are_valid_against_the_published_schema() {
     for status in [LineStatus::Open, LineStatus::NotDue, LineStatus::Failed] {
         outcomes.extend(reasons.iter().map(|reason| LineOutcome { reason: *reason, ..outcome(status, &detail) }));
     }
-    for (status, is_counterpartys) in KeptStatus::ALL.into_iter().flat_map(|status| [(status, false), (status, true)]) {
+    for (status, is_counterpartys) in QueuedStatus::ALL.into_iter().flat_map(|status| [(status, false), (status, true)])
+    {
         for (is_matched, reason) in
             [(None, None), (Some(true), None), (Some(false), None), (Some(false), Some(LineReason::OtherReference))]
         {
-            let kept = KeptOutcome {
+            let kept = QueuedOutcome {
                 status,
-                is_matched: is_matched.or((status == KeptStatus::Unmatched).then_some(false)),
+                is_matched: is_matched.or((status == QueuedStatus::Unmatched).then_some(false)),
                 is_counterpartys,
             };
             outcomes.push(LineOutcome { kept: Some(kept), reason, ..outcome(LineStatus::Open, &detail) });
@@ -236,7 +243,10 @@ fn answers_are_valid_against_the_published_schema() {
         ("4711", &"7".repeat(50)),
     ] {
         let settled = Some(settled(&"250000 DE0001102580".replace(from, to), &"251234.56 EUR".replace(from, to)));
-        answers.push(answer(ORDINARY.replace(from, to), &LineOutcome { settled, ..outcome(LineStatus::Settled, "") }));
+        answers.push(answer(
+            ORDINARY_MESSAGE.replace(from, to),
+            &LineOutcome { settled, ..outcome(LineStatus::Settled, "") },
+        ));
     }
     for settled in [None, Some(settled("1 BOND", ""))] {
         let cancellation = message_with("SctiesTxCxlReq", "AcctOwnrTxId/SctiesSttlmTxId/TxId");
@@ -246,7 +256,9 @@ fn answers_are_valid_against_the_published_schema() {
     let folder = tempfile::tempdir().unwrap();
     let answers = String::from_utf8(answers.concat()).unwrap();
     let mut documents: Vec<&str> = answers.lines().filter(|line| line.starts_with("<Document")).collect();
-    documents.push(&ORDINARY[ORDINARY.find("<Document").unwrap()..ORDINARY.find("</Envelope>").unwrap()]);
+    documents.push(
+        &ORDINARY_MESSAGE[ORDINARY_MESSAGE.find("<Document").unwrap()..ORDINARY_MESSAGE.find("</Envelope>").unwrap()],
+    );
     for version in ["sese.023.001.11", "sese.024.001.12", "sese.025.001.11"] {
         let mut xmllint = Command::new("xmllint");
         xmllint.args(["--noout", "--schema", &schema_path(version)]);

@@ -6,7 +6,7 @@ use crate::columns::expect_all;
 use crate::reading::{options, read, read_answered, read_with};
 
 const HEADER: &str = "ref,to,amount,ccy";
-const PAID: &str = "P: alice pay bob 10.00 EUR";
+const EXPECTED_PAYMENT: &str = "P: alice pay bob 10.00 EUR";
 
 fn titled(title: &str) -> String {
     format!("{title}\n{HEADER}\nP,bob,10.00,EUR\n")
@@ -36,7 +36,7 @@ fn a_later_date_or_another_party_in_a_title_is_a_question() {
         for file in [format!("{HEADER}\n{title}\n{row}"), format!("{HEADER}\n{row}\n{title}"), above.clone()] {
             assert!(read(&file)[0].contains(why), "{file}: {:?}", read(&file));
         }
-        assert_eq!(read_answered(above, "titles=ignore"), [PAID]);
+        assert_eq!(read_answered(above, "titles=ignore"), [EXPECTED_PAYMENT]);
     }
 }
 
@@ -48,14 +48,14 @@ fn an_ordinary_title_is_none() {
     let dated = "Period to 31.01.2027\nref,to,amount,ccy,value date\nP,bob,10.00,EUR,2027-01-14".to_owned();
     let named = "Account: carol\nref,from,to,amount,ccy\nP,alice,bob,10.00,EUR".to_owned();
     let files = titles.split('|').map(titled).chain([dated, named, titled("") + "Total bob,,10.00"]);
-    expect_all(files.map(|file| (file.clone(), read(file).concat(), PAID)));
+    expect_all(files.map(|file| (file.clone(), read(file).concat(), EXPECTED_PAYMENT)));
 }
 
 #[test]
 fn a_saved_answer_does_not_silence_a_plain_title() {
     let ignoring = || saved(HEADER, "titles", "ignore");
     for title in ["Draft v2", "Carol statement", "Period to 31.01.2027"] {
-        assert_eq!(read_with(titled(title), ignoring()), [PAID]);
+        assert_eq!(read_with(titled(title), ignoring()), [EXPECTED_PAYMENT]);
     }
     for title in ["Cancelled trades", "Account: carol", "Value date: 2099-01-15", "in thousands"] {
         assert!(read_with(titled(title), ignoring())[0].starts_with("refused: line 1"), "{title}");
@@ -85,7 +85,7 @@ fn a_file_that_contradicts_a_saved_convention_is_a_question() {
 
 #[test]
 fn a_party_whose_name_begins_like_a_sum_is_none() {
-    assert_eq!(read(titled("") + ",Total SE,5.00,EUR\n,Total,15.00,EUR"), [PAID, ": ref: is empty"]);
+    assert_eq!(read(titled("") + ",Total SE,5.00,EUR\n,Total,15.00,EUR"), [EXPECTED_PAYMENT, ": ref: is empty"]);
 }
 
 #[test]

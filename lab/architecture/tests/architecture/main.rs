@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-type Uses = BTreeMap<String, BTreeSet<String>>;
+type CrateDependencies = BTreeMap<String, BTreeSet<String>>;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
@@ -25,7 +25,7 @@ fn cargo(arguments: &[&str]) -> String {
 
 /// Parses the dependencies from the crate table, whose rows are
 /// `| [name](directory/) | sentence | uses | must not know |`.
-fn uses_on_the_map() -> Uses {
+fn uses_on_the_map() -> CrateDependencies {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let rows = map.lines().filter(|line| line.starts_with("| ["));
     rows.map(|row| {
@@ -42,7 +42,7 @@ fn uses_on_the_map() -> Uses {
 }
 
 /// Returns each crate's dependencies on other workspace crates, excluding test dependencies.
-fn uses_in_the_build() -> Uses {
+fn uses_in_the_build() -> CrateDependencies {
     let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     let packages = metadata["packages"].as_array().unwrap();

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use ::node::gateway::Delays;
+use ::node::gateway::SubmissionDelays;
 use anyhow::Context as _;
 use client::strategy::CostModel;
 use seriatim::cli::node::NodeArgs;
@@ -13,6 +13,6 @@ use crate::costs::ModelledCosts;
 pub(super) async fn run(arguments: NodeArgs) -> anyhow::Result<ExitCode> {
     let Some(config) = arguments.config()? else { return Ok(ExitCode::SUCCESS) };
     let model = config.cost_model.as_deref().map(str::parse::<CostModel>).transpose().context("--cost-model")?;
-    let delays = model.map(|model| -> Arc<dyn Delays> { Arc::new(ModelledCosts::new(model)) });
+    let delays = model.map(|model| -> Arc<dyn SubmissionDelays> { Arc::new(ModelledCosts::new(model)) });
     arguments.serve(config, delays).await
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::block;
-use crate::replay::{BlockReplay, Order, replay};
+use crate::replay::{BlockReplay, ReplayOrder, replay};
 use ::bench::audit::{ExpectedState, audit};
 use ::bench::meter::Meter;
 use ::bench::report::{GraphShape, Report};
@@ -19,7 +19,7 @@ use seriatim::cli::endpoints::TlsArgs;
 use seriatim::cli::{fresh_run, output, parsers, progress, view};
 
 /// The validity period of the replayed transactions, chosen to outlast any replay.
-const VALIDITY: Duration = Duration::from_secs(4 * 3_600);
+const TRANSACTION_VALIDITY: Duration = Duration::from_secs(4 * 3_600);
 
 /// Submit the transaction graph of a Bitcoin block to the ledger
 ///
@@ -79,8 +79,8 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
         None => Access { addresses: arguments.endpoints.clone(), tls: arguments.tls.identity()? },
     };
     let orders = [
-        ("replay in block order", Order::Block),
-        ("replay shuffled", Order::Shuffled { clients: arguments.clients, seed: arguments.seed }),
+        ("replay in block order", ReplayOrder::Block),
+        ("replay shuffled", ReplayOrder::Shuffled { clients: arguments.clients, seed: arguments.seed }),
     ];
     let whole = Arc::new(Meter::default());
     let mut runs = Vec::new();
@@ -100,15 +100,15 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
 async fn once(
     block: &bitcoin::Block,
     name: &str,
-    order: Order,
+    order: ReplayOrder,
     nodes: &Access,
     whole: &Arc<Meter>,
 ) -> anyhow::Result<Report> {
     let clients = match order {
-        Order::Block => 1,
-        Order::Shuffled { clients, .. } => clients.max(1),
+        ReplayOrder::Block => 1,
+        ReplayOrder::Shuffled { clients, .. } => clients.max(1),
     };
-    let connect = || nodes.client().validity(VALIDITY).connect();
+    let connect = || nodes.client().validity(TRANSACTION_VALIDITY).connect();
     let connections: Vec<Client> = (0..clients).map(|_| connect()).collect::<Result<_, _>>()?;
     let template = connections[0].context().await?;
     let run = fresh_run();

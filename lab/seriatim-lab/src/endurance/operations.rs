@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use bench::processes::{Watched, disk_bytes};
+use bench::processes::{MonitoredProcess, disk_bytes};
 use client::{Client, Consistency};
 use launcher::LocalCluster;
 use serde::Serialize;
@@ -61,7 +61,7 @@ pub(super) async fn perform(
     cluster: &mut LocalCluster,
     plan: &EndurancePlan,
     begin: Instant,
-    processes: &watch::Sender<Vec<Watched>>,
+    processes: &watch::Sender<Vec<MonitoredProcess>>,
     done: &mut Vec<MaintenanceTime>,
 ) -> anyhow::Result<()> {
     for (percent, what) in SCHEDULE.into_iter().filter(|(_, what)| !plan.skipped.contains(what)) {
@@ -90,7 +90,7 @@ impl Maintenance {
         self,
         cluster: &mut LocalCluster,
         plan: &EndurancePlan,
-        processes: &watch::Sender<Vec<Watched>>,
+        processes: &watch::Sender<Vec<MonitoredProcess>>,
     ) -> anyhow::Result<u64> {
         let follower = cluster.leader().await.map_or(0, |leader| (leader + 1) % 3);
         let (address, all) = (cluster.endpoints().swap_remove(follower), cluster.endpoints().join(","));

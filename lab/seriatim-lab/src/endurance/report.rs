@@ -9,8 +9,8 @@ use serde::Serialize;
 use super::operations::{Maintenance, MaintenanceTime};
 use super::readers::ReaderReport;
 
-const SECONDS_A_YEAR: f64 = 365.0 * 86_400.0;
-const TIME: &str = "minutes under load";
+const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
+const TIME_AXIS_LABEL: &str = "minutes under load";
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct EnduranceReport {
@@ -27,7 +27,7 @@ pub(crate) struct EnduranceReport {
     pub(super) longest_pause_seconds: f64,
     pub(super) longest_pause_at: f64,
     pub(super) operations: Vec<MaintenanceTime>,
-    pub(super) bars: Vec<EnduranceBar>,
+    pub(super) bars: Vec<EnduranceTarget>,
     pub(crate) problems: Vec<String>,
     pub(super) period_seconds: u64,
     /// The settlement latency in each period of `period_seconds`.
@@ -48,7 +48,7 @@ pub(super) struct ResourceSample {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct EnduranceBar {
+pub(super) struct EnduranceTarget {
     what: &'static str,
     /// The measured value, or `None` if the run did not measure it.
     measured: Option<f64>,
@@ -85,7 +85,7 @@ impl EnduranceReport {
         let operation = |what| self.operations.iter().find(|done| done.what == what);
         let against_control = |during_transfer| Some(self.worst_p99(during_transfer)? / self.control_latency_ms?.p99);
         let copied = operation(Maintenance::NodeReplacement).map(|done| megabytes(done.bytes) / done.seconds);
-        let at_most = |limit: f64, what, measured: Option<f64>| EnduranceBar {
+        let at_most = |limit: f64, what, measured: Option<f64>| EnduranceTarget {
             what,
             measured,
             met: measured.is_some_and(|value| value <= limit),
@@ -112,7 +112,7 @@ impl EnduranceReport {
                 "restart of the prover, in seconds (at most 10)",
                 operation(Maintenance::ProverRestart).map(|done| done.seconds),
             ),
-            EnduranceBar {
+            EnduranceTarget {
                 what: "a new node catches up, in MB/s (at least 100)",
                 measured: copied,
                 met: copied >= Some(100.0),
@@ -134,7 +134,7 @@ impl EnduranceReport {
     /// Returns the report as pairs of a label and a formatted value.
     pub(crate) fn facts(&self) -> Vec<(&'static str, String)> {
         let Self { filled_settlements, rate, seconds, settlements, pushed_back, .. } = self;
-        let (filled, a_year) = (megabytes(self.filled_bytes), number(*filled_settlements) / SECONDS_A_YEAR * 60.0);
+        let (filled, a_year) = (megabytes(self.filled_bytes), number(*filled_settlements) / SECONDS_PER_YEAR * 60.0);
         let mut facts = vec![(
             "Filled",
             format!(
@@ -197,7 +197,7 @@ impl EnduranceReport {
             )
         };
         let resource = |title, value: fn(&ResourceSample) -> u64| {
-            Chart::new(title, TIME, "MB").lines(self.resources.iter().map(|(name, samples)| {
+            Chart::new(title, TIME_AXIS_LABEL, "MB").lines(self.resources.iter().map(|(name, samples)| {
                 ChartLine::new(
                     name,
                     samples.iter().map(|sample| (sample.seconds / 60.0, megabytes(value(sample)))).collect(),
@@ -207,12 +207,13 @@ impl EnduranceReport {
         let settled =
             (1..).zip(&self.settlements_by_second).map(|(second, count)| (number(second) / 60.0, number(*count)));
         page.charts(&[
-            Chart::new("Settlement latency", TIME, "ms").logarithmic().lines([
+            Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms").logarithmic().lines([
                 latency("p50", |it| it.p50),
                 latency("p99", |it| it.p99),
                 latency("longest", |it| it.max),
             ]),
-            Chart::new("Throughput", TIME, "per second").line(ChartLine::new("settlements", settled.collect())),
+            Chart::new("Throughput", TIME_AXIS_LABEL, "per second")
+                .line(ChartLine::new("settlements", settled.collect())),
             resource("Memory", |sample| sample.memory_bytes),
             resource("Disk", |sample| sample.disk_bytes),
         ]);

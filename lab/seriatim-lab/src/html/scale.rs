@@ -1,11 +1,11 @@
 //! The HTML report of the scaling benchmark.
 
-use crate::scale::{Point, ScaleReport, Sweep};
+use crate::scale::{ScaleReport, Sweep, SweepPoint};
 use bench::html::{Chart, ChartLine, Page};
-use bench::processes::{LOAD_GENERATOR, NODES, VALIDATORS};
+use bench::processes::{LOAD_GENERATOR, NODE_ROLE, VALIDATOR_ROLE};
 use bench::report::{Report, number};
 
-const OFFERED: &str = "settlements offered per second";
+const OFFERED_LOAD_AXIS_LABEL: &str = "settlements offered per second";
 
 /// Renders the scaling benchmark's report as HTML.
 #[must_use]
@@ -29,7 +29,7 @@ pub const COLUMNS: [&str; 9] =
 
 /// Formats one run as table cells, in the order of `COLUMNS`.
 #[must_use]
-pub fn cells(Point { sweep, report }: &Point) -> [String; 9] {
+pub fn cells(SweepPoint { sweep, report }: &SweepPoint) -> [String; 9] {
     let run = match sweep {
         Sweep::Capacity => "closed loop".to_owned(),
         Sweep::OfferedLoad { percent } => format!("open loop, {percent} %"),
@@ -47,7 +47,7 @@ pub fn cells(Point { sweep, report }: &Point) -> [String; 9] {
         offered.map_or_else(String::new, |offered| offered.pushed_back.to_string()),
         format!("{:.1}", report.settlement_latency_ms.p50),
         format!("{:.1}", report.settlement_latency_ms.p99),
-        cpu(report, NODES).map_or_else(String::new, |micros| format!("{micros:.0}")),
+        cpu(report, NODE_ROLE).map_or_else(String::new, |micros| format!("{micros:.0}")),
     ]
 }
 
@@ -61,10 +61,10 @@ fn charts(scale: &ScaleReport) -> Vec<Chart> {
         let reports = loads.map(|point| &point.report);
         reports.map(|report| (rate_offered(report), value(report))).collect()
     };
-    let throughput = Chart::new("Rate against offered load", OFFERED, "settlements per second")
+    let throughput = Chart::new("Rate against offered load", OFFERED_LOAD_AXIS_LABEL, "settlements per second")
         .line(ChartLine::new("committed", offered(&|report| report.settlements_per_second)))
         .line(ChartLine::new("offered load", offered(&rate_offered)));
-    let latency = Chart::new("Latency against offered load", OFFERED, "settlement latency, ms")
+    let latency = Chart::new("Latency against offered load", OFFERED_LOAD_AXIS_LABEL, "settlement latency, ms")
         .logarithmic()
         .line(ChartLine::new("p50", offered(&|report| report.settlement_latency_ms.p50)))
         .line(ChartLine::new("p99", offered(&|report| report.settlement_latency_ms.p99)));
@@ -78,7 +78,7 @@ fn charts(scale: &ScaleReport) -> Vec<Chart> {
             .line(in_flight("p50", |report| report.settlement_latency_ms.p50))
             .line(in_flight("p99", |report| report.settlement_latency_ms.p99));
     let mut charts = vec![throughput, latency, curve];
-    for (sweep, size) in [(Sweep::Nodes, NODES), (Sweep::Validators, VALIDATORS)] {
+    for (sweep, size) in [(Sweep::Nodes, NODE_ROLE), (Sweep::Validators, VALIDATOR_ROLE)] {
         charts.extend(charts_by_size(scale, sweep, size));
     }
     charts
@@ -96,7 +96,7 @@ fn charts_by_size(scale: &ScaleReport, sweep: Sweep, size: &'static str) -> [Cha
         .logarithmic()
         .line(ChartLine::new("p50", by_size(&|report| Some(report.settlement_latency_ms.p50))))
         .line(ChartLine::new("p99", by_size(&|report| Some(report.settlement_latency_ms.p99))));
-    let roles = [NODES, VALIDATORS, LOAD_GENERATOR];
+    let roles = [NODE_ROLE, VALIDATOR_ROLE, LOAD_GENERATOR];
     let cpu = Chart::new(format!("CPU per transaction by {size}"), size, "µs, all processes of a role")
         .lines(roles.map(|role| ChartLine::new(role, by_size(&|report| cpu(report, role)))));
     [rate, latency, cpu]

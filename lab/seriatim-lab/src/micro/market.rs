@@ -20,7 +20,7 @@ use ledger::{
 /// Log time of all measurements; its value does not matter.
 pub(crate) const NOW: LogTime = LogTime::from_unix_millis(1_000_000);
 /// Expiry of transactions and allocations; after [`NOW`].
-const LATER: LogTime = LogTime::from_unix_millis(2_000_000);
+const EXPIRY: LogTime = LogTime::from_unix_millis(2_000_000);
 
 /// Returns the identity of the ledger that the microbenchmarks use.
 pub(crate) fn identity() -> LedgerIdentity {
@@ -34,7 +34,7 @@ pub(crate) fn validator() -> SigningKey {
 
 /// Returns the [`TransactionBuilder`] context for a transaction with the given nonce.
 pub(crate) fn context(nonce: u64) -> Context {
-    Context { identity: identity(), limits: Limits::V1, valid_until: LATER, nonce }
+    Context { identity: identity(), limits: Limits::V1, valid_until: EXPIRY, nonce }
 }
 
 /// Prepares and signs a transaction.
@@ -93,7 +93,7 @@ impl MicroMarket {
         };
         let terms = Terms { legs: vec![leg(0), leg(1)], nonce: pair };
         let mut proposal = TransactionBuilder::new(context(pair));
-        proposal.spend(&cash).propose(&terms, 0, LATER);
+        proposal.spend(&cash).propose(&terms, 0, EXPIRY);
         let locked = self.state.perform(&signed(&proposal, &keys[0]));
         let allocations: Vec<LiveOutput> =
             locked.into_iter().filter(|output| matches!(output.contract, Contract::Allocation(_))).collect();

@@ -6,9 +6,11 @@ mod generator;
 
 use std::time::Duration;
 
-use crate::prove::{BlockResults, OLDER, ProveReport, ProveRow, ProveWorkload, ProvingMode, fit, memory_fit};
+use crate::prove::{
+    BlockResults, OLDER_PROVER_TIMINGS, ProveReport, ProveRow, ProveWorkload, ProvingMode, fit, memory_fit,
+};
 use bench::report::number;
-use checker::collect::{self, Testimony};
+use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
 use prover::{Prover, ProverSettings, solver_version};
 use rustix::time::{ClockId, clock_gettime};
@@ -18,24 +20,24 @@ use generator::WorkloadGenerator;
 pub use block::block_graph;
 
 /// Transactions per batch.
-const BATCH: usize = 1_000;
+const TRANSACTIONS_PER_BATCH: usize = 1_000;
 /// The number of issuance transactions that warm up a replay immediately before the measured chunks.
-const LEAD: usize = 20;
+const WARM_UP_ISSUANCES: usize = 20;
 /// The number of outputs that each issuance transaction creates.
-const ISSUED: usize = 50;
+const OUTPUTS_PER_ISSUANCE: usize = 50;
 /// Each measurement is repeated until it has taken this much CPU time, or has run `REPETITIONS_MAX` times.
-const TIME_MIN: Duration = Duration::from_millis(60);
+const MEASUREMENT_TIME_MIN: Duration = Duration::from_millis(60);
 const REPETITIONS_MAX: u32 = 5_000;
 /// The number of chunks measured with a fresh solver per chunk. As with `ONE_SOLVER_CHUNKS`, more chunks would take
 /// minutes and give the same result.
-const FRESH_CHUNKS: usize = 5;
+const FRESH_SOLVER_CHUNKS: usize = 5;
 const ONE_SOLVER_CHUNKS: usize = 5;
 
 /// Selects the inputs and modes of the proving benchmark.
 #[derive(Debug, Clone)]
 pub struct ProveOptions {
     /// The generated workloads to measure.
-    pub cases: Vec<Case>,
+    pub cases: Vec<ProveCase>,
     /// A Bitcoin block in consensus serialization.
     pub block: Option<Vec<u8>>,
     /// A ledger's recorded batches, starting with the first, in the encoding that nodes send. If empty, this
@@ -47,7 +49,7 @@ pub struct ProveOptions {
 
 /// The parameters of one generated workload in the proving benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Case {
+pub struct ProveCase {
     /// The kind of transactions.
     pub workload: ProveWorkload,
     /// The percentage of transactions that are rejected because their input is already spent.
@@ -69,7 +71,7 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
         rows: Vec::new(),
         fits: Vec::new(),
         memory_fit: None,
-        older: OLDER,
+        older: OLDER_PROVER_TIMINGS,
         block: None,
         recorded: None,
         transactions: 0,
@@ -169,20 +171,20 @@ fn without_solver_percent(solved: usize, transactions: usize) -> f64 {
     100.0 - 100.0 * of_count(solved) / of_count(transactions.max(1))
 }
 
-fn evidence(case: &Case) -> MeasuredChunks {
+fn evidence(case: &ProveCase) -> MeasuredChunks {
     let mut generator = WorkloadGenerator::new();
     let mut replay = Replay::genesis(generator::cluster(), 0, 42);
     // issue twice as many positions as the transactions need, so that inputs can be chosen at random
-    let issues = (case.size * 8).div_ceil(ISSUED * BATCH).max(1);
+    let issues = (case.size * 8).div_ceil(OUTPUTS_PER_ISSUANCE * TRANSACTIONS_PER_BATCH).max(1);
     for _ in 0..issues {
-        let issued = generator.batch(BATCH, &mut WorkloadGenerator::issue);
+        let issued = generator.batch(TRANSACTIONS_PER_BATCH, &mut WorkloadGenerator::issue);
         accepted(&issued, &mut replay);
     }
     let before = replay.clone();
-    let lead = accepted(&generator.batch(LEAD, &mut WorkloadGenerator::issue), &mut replay);
+    let lead = accepted(&generator.batch(WARM_UP_ISSUANCES, &mut WorkloadGenerator::issue), &mut replay);
     let (mut chunks, mut left) = (Vec::new(), case.size);
     while left > 0 {
-        let size = left.min(BATCH);
+        let size = left.min(TRANSACTIONS_PER_BATCH);
         let make = &mut |generator: &mut WorkloadGenerator| {
             generator.transaction(case.workload, case.contention_percent, case.depth)
         };
@@ -193,7 +195,7 @@ fn evidence(case: &Case) -> MeasuredChunks {
 }
 
 /// Splits a batch into chunks, applies them to the replay, and returns them.
-fn accepted(testimony: &Testimony, replay: &mut Replay) -> Vec<Chunk> {
+fn accepted(testimony: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
     let chunks = collect::chunks(testimony, replay);
     for chunk in &chunks {
         if let Err(finding) = replay.accept(chunk) {
@@ -214,7 +216,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
             let (totals, took) = work(chunks);
             time += took;
             repetitions += 1;
-            if time >= TIME_MIN || repetitions >= REPETITIONS_MAX {
+            if time >= MEASUREMENT_TIME_MIN || repetitions >= REPETITIONS_MAX {
                 break totals;
             }
         };
@@ -259,7 +261,7 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
     let with_cache = ProverSettings::default();
     let without_cache = ProverSettings { cache_bytes_max: 0, ..with_cache };
     let some = |count: usize| evidence.chunks.get(..count).unwrap_or(&evidence.chunks);
-    let fresh = row(ProvingMode::FreshSolver, some(FRESH_CHUNKS), None, &mut |chunks| {
+    let fresh = row(ProvingMode::FreshSolver, some(FRESH_SOLVER_CHUNKS), None, &mut |chunks| {
         timed(|| {
             let each = chunks.iter().map(|chunk| proved(std::slice::from_ref(chunk), &mut Prover::new(without_cache)));
             each.fold(SolverTotals::default(), SolverTotals::and)

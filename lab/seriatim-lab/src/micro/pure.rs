@@ -16,11 +16,11 @@ use ledger::{Hash, Limits, OutputId, Sequence};
 use crate::micro::market::{MicroMarket, NOW, admitted, certified, identity};
 
 /// The batch sizes, in transactions, at which verification is measured.
-const BATCHES: [usize; 3] = [1, 64, 1_024];
+const VERIFY_BATCH_SIZES: [usize; 3] = [1, 64, 1_024];
 /// Number of settlements in the applied bundle.
-const APPLIED: usize = 200;
+const SETTLEMENTS_PER_BUNDLE: usize = 200;
 /// The number of leaves in the Merkle log before the measured appends, chosen to resemble a ledger in use.
-const LEAVES: u64 = 1 << 20;
+const INITIAL_LEAF_COUNT: u64 = 1 << 20;
 
 pub(crate) fn measure(criterion: &mut Criterion) {
     let market = MicroMarket::new(1_024);
@@ -43,7 +43,7 @@ fn transactions(criterion: &mut Criterion, market: &MicroMarket) {
 fn verify(criterion: &mut Criterion, market: &MicroMarket) {
     let received = market.received();
     let mut group = criterion.benchmark_group("verify");
-    for count in BATCHES {
+    for count in VERIFY_BATCH_SIZES {
         let submissions: Vec<&[ReceivedTransaction]> = received.chunks(1).take(count).collect();
         let check = || check_submissions(black_box(&submissions), &identity(), &Limits::V1);
         assert!(check().iter().flatten().all(Result::is_ok), "the measured transactions are valid");
@@ -54,7 +54,7 @@ fn verify(criterion: &mut Criterion, market: &MicroMarket) {
 }
 
 fn apply_settlements(criterion: &mut Criterion, market: &MicroMarket) {
-    let bundle = certified(&market.settlements[..APPLIED], Sequence::default(), 1);
+    let bundle = certified(&market.settlements[..SETTLEMENTS_PER_BUNDLE], Sequence::default(), 1);
     let admitted = admitted(&bundle);
     let context = BatchContext {
         next: Sequence::default(),
@@ -72,8 +72,8 @@ fn apply_settlements(criterion: &mut Criterion, market: &MicroMarket) {
         "every settlement commits"
     );
     let mut group = criterion.benchmark_group("apply");
-    group.throughput(Throughput::Elements(u64::try_from(APPLIED).unwrap_or(u64::MAX)));
-    group.bench_function(format!("{APPLIED} settlements"), |bencher| bencher.iter(run));
+    group.throughput(Throughput::Elements(u64::try_from(SETTLEMENTS_PER_BUNDLE).unwrap_or(u64::MAX)));
+    group.bench_function(format!("{SETTLEMENTS_PER_BUNDLE} settlements"), |bencher| bencher.iter(run));
     group.finish();
 }
 
@@ -81,8 +81,8 @@ fn commitments(criterion: &mut Criterion) {
     let leaves =
         |range: std::ops::Range<u64>| -> Vec<Hash> { range.map(|number| leaf_hash(&number.to_le_bytes())).collect() };
     let mut log = MerkleLog::new();
-    drop(log.append_all(&leaves(0..LEAVES)));
-    let more = leaves(LEAVES..LEAVES + 1_024);
+    drop(log.append_all(&leaves(0..INITIAL_LEAF_COUNT)));
+    let more = leaves(INITIAL_LEAF_COUNT..INITIAL_LEAF_COUNT + 1_024);
     let mut group = criterion.benchmark_group("commitments");
     group.throughput(Throughput::Elements(1_024));
     group.bench_function("append 1024 Merkle leaves", |bencher| {

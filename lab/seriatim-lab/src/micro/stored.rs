@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bench::party::key_of;
 use bytes::Bytes;
-use checker::collect::Testimony;
+use checker::collect::BatchClaims;
 use client::{SignedTransaction, TransactionBuilder};
 use criterion::{Criterion, Throughput};
 use ledger::batch::BatchRecord;
@@ -19,14 +19,14 @@ use storage::{KvOptions, KvStore, RocksKv};
 use crate::micro::market::{NOW, certified, certified_bytes, context, identity, signed, validator};
 
 /// Number of new outputs per write.
-const OUTPUTS: u64 = 4_000;
+const OUTPUTS_PER_FLUSH: u64 = 4_000;
 /// Number of outputs per transaction.
 const OUTPUTS_PER_TRANSACTION: u64 = 1_000;
 
 pub(crate) fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("store");
-    group.throughput(Throughput::Elements(OUTPUTS));
-    group.bench_function(format!("flush {OUTPUTS} new outputs into RocksDB"), |bencher| {
+    group.throughput(Throughput::Elements(OUTPUTS_PER_FLUSH));
+    group.bench_function(format!("flush {OUTPUTS_PER_FLUSH} new outputs into RocksDB"), |bencher| {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let kv = RocksKv::open(directory.path(), b"micro", KvOptions::default()).expect("an empty store opens");
         let mut replica = StoredReplica::new(Arc::new(kv));
@@ -69,7 +69,7 @@ impl StoredReplica {
         match self.apply(LogPayload::Bundle(bundle)) {
             EntryResult::Applied { batch: Some(batch), .. } => batch,
             other @ (EntryResult::Applied { batch: None, .. }
-            | EntryResult::PassedOver(_)
+            | EntryResult::NotAdmitted(_)
             | EntryResult::Configured { .. }
             | EntryResult::Attested(_)
             | EntryResult::RegistryUpdated
@@ -78,9 +78,9 @@ impl StoredReplica {
     }
 
     /// Returns the given batch as prover evidence.
-    pub(crate) fn testimony(&self, batch: u64) -> anyhow::Result<Testimony> {
+    pub(crate) fn testimony(&self, batch: u64) -> anyhow::Result<BatchClaims> {
         let record = self.state.batch(batch)?.context("there is no such batch")?;
-        Ok(Testimony::of_record(&record)?)
+        Ok(BatchClaims::of_record(&record)?)
     }
 
     /// Issues outputs and flushes them. Returns the time of the flush alone, with one sync of the store.
@@ -88,17 +88,17 @@ impl StoredReplica {
         let issuer = key_of(0, "issuer");
         let asset = AssetType { issuer: issuer.party(), symbol: "X".parse().expect("a letter") };
         let issue = |number: u64| {
-            let mut builder = TransactionBuilder::new(context(self.entries * OUTPUTS + number));
+            let mut builder = TransactionBuilder::new(context(self.entries * OUTPUTS_PER_FLUSH + number));
             for _ in 0..OUTPUTS_PER_TRANSACTION {
                 builder.issue(asset, issuer.party(), Quantity::new(1));
             }
             signed(&builder, &issuer)
         };
-        let transactions: Vec<_> = (0..OUTPUTS / OUTPUTS_PER_TRANSACTION).map(issue).collect();
+        let transactions: Vec<_> = (0..OUTPUTS_PER_FLUSH / OUTPUTS_PER_TRANSACTION).map(issue).collect();
         let epoch = self.state.configuration().validators.epoch;
         let before = self.state.live_outputs();
         self.apply(LogPayload::Bundle(certified(&transactions, self.state.head().size, epoch)));
-        assert_eq!(self.state.live_outputs(), before + OUTPUTS, "every issuance commits");
+        assert_eq!(self.state.live_outputs(), before + OUTPUTS_PER_FLUSH, "every issuance commits");
         let begun = Instant::now();
         self.state.flush().expect("the store can be written");
         begun.elapsed()

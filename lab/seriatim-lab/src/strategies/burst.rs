@@ -5,26 +5,26 @@ use client::strategy::{CostModel, PlanBounds, SplitPlan, StrategyConfig};
 use super::load::ScenarioResult;
 use super::participants::Participants;
 use super::report::{ExpectedRelation, FigureRow, StrategiesReport};
-use super::sizes::Sizes;
+use super::sizes::SizeDistribution;
 use super::{ArrivalPattern, Scenario};
 use bench::report::{count, number};
 
 /// Number of settlements in a burst.
-pub(super) const COUNT: usize = 1_000;
+pub(super) const SETTLEMENT_COUNT: usize = 1_000;
 /// Maximum number of positions that one transaction of a plan creates.
 const FAN_OUT_MAX: usize = 1_000;
 
 /// Returns a burst scenario in which each settlement sells one unit.
 pub(super) fn of(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
-    Scenario::new(name, strategy, ArrivalPattern::Burst { count: COUNT }).with_proposals(50)
+    Scenario::new(name, strategy, ArrivalPattern::Burst { count: SETTLEMENT_COUNT }).with_proposals(50)
 }
 
 /// Returns a burst scenario whose last request sells the entire remaining balance while the one-unit requests are still
 /// in flight.
 pub(super) fn with_large_last(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
-    let ones = u64::try_from(COUNT - 1).unwrap_or(u64::MAX);
+    let ones = u64::try_from(SETTLEMENT_COUNT - 1).unwrap_or(u64::MAX);
     let of_all = u64::try_from(Participants::holding()).unwrap_or(u64::MAX);
-    of(name, strategy).with_sizes(Sizes::OnesThenAll { ones, of: of_all })
+    of(name, strategy).with_sizes(SizeDistribution::OnesThenAll { ones, of: of_all })
 }
 
 /// The rows for a burst whose requests all spend the same position.
@@ -40,14 +40,17 @@ pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 
 
 /// The report label of the burst that uses the planner's split plan. The label is the same for every plan, so that
 /// reports stay comparable.
-pub(super) const PLANNED: &str = "1,000, the planner's plan";
+pub(super) const PLANNED_BURST_LABEL: &str = "1,000, the planner's plan";
 
 /// Computes the fastest split plan for a burst, and adds a description of the plan to the report.
 pub(super) fn plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
     let bounds = PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: model.settlements_max };
-    let plan = SplitPlan::fastest(COUNT, model, &bounds);
+    let plan = SplitPlan::fastest(SETTLEMENT_COUNT, model, &bounds);
     let tree = plan.fan_outs.iter().map(usize::to_string).collect::<Vec<_>>().join(" × ");
     let tree = if tree.is_empty() { "one position".to_owned() } else { format!("a tree of {tree} positions") };
-    report.remarks.push(format!("For {COUNT} settlements, the planner chose {tree} and batches of {}.", plan.batch));
+    report.remarks.push(format!(
+        "For {SETTLEMENT_COUNT} settlements, the planner chose {tree} and batches of {}.",
+        plan.batch
+    ));
     plan
 }

@@ -7,23 +7,23 @@ use client::strategy::{CostModel, SplitPlan, StrategyConfig};
 use super::load::{ScenarioResult, run};
 use super::model::{Costs, SETTLEMENTS_MAX};
 use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, StrategiesReport};
-use super::sizes::Sizes;
+use super::sizes::SizeDistribution;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario, burst, participants};
 use bench::report::{count, number, whole};
 
 /// The number of hot parties in the per-position scenarios. It is high enough that the ledger, not the positions,
 /// limits throughput.
-const POSITIONS: usize = 256;
+const HOT_POSITION_COUNT: usize = 256;
 /// The shard counts to measure, chosen to show where throughput stops increasing.
-const KNEE: [usize; 7] = [1, 10, 50, 100, 128, 188, 256];
+const SHARD_COUNTS: [usize; 7] = [1, 10, 50, 100, 128, 188, 256];
 /// Batch sizes for the curve of sequential batches.
-const BATCHES: [usize; 6] = [1, 2, 5, 10, 25, 50];
+const BATCH_SIZES: [usize; 6] = [1, 2, 5, 10, 25, 50];
 const SECOND: Duration = Duration::from_secs(1);
 /// The cost of a netting transaction in the cost model's units, taken to equal the most expensive transaction.
-const NETTING_UNITS: f64 = 3.0;
+const NETTING_COST_UNITS: f64 = 3.0;
 /// How long requests are gathered before a burst is planned.
-const GATHER: Duration = Duration::from_millis(2);
+const GATHER_TIME: Duration = Duration::from_millis(2);
 
 /// A section of the calibrated benchmark that can be run separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub async fn run_part(
     part: CalibratedPart,
     report: &mut StrategiesReport,
 ) -> Result<(), participants::ScenarioFault> {
-    let mut table = CalibratedTable { testbed, costs: Costs::from(unslowed(testbed)), report };
+    let mut table = CalibratedBenchmark { testbed, costs: Costs::from(unslowed(testbed)), report };
     match part {
         CalibratedPart::Naive => table.naive().await,
         CalibratedPart::Serial => table.serial().await,
@@ -110,7 +110,7 @@ pub async fn run_command(
     processors: usize,
     report: &mut StrategiesReport,
 ) -> Result<(), participants::ScenarioFault> {
-    let mut table = CalibratedTable { testbed, costs: Costs::from(unslowed(testbed)), report };
+    let mut table = CalibratedBenchmark { testbed, costs: Costs::from(unslowed(testbed)), report };
     table.command(&format!("command lane, {processors} CPU{}", if processors == 1 { "" } else { "s" })).await
 }
 
@@ -119,7 +119,7 @@ fn unslowed(testbed: &Testbed) -> CostModel {
     CostModel::SLOW_LEDGER.with_processors(testbed.model.processors)
 }
 
-struct CalibratedTable<'a> {
+struct CalibratedBenchmark<'a> {
     testbed: &'a Testbed,
     costs: Costs,
     report: &'a mut StrategiesReport,
@@ -127,7 +127,7 @@ struct CalibratedTable<'a> {
 
 type PartResult = Result<(), participants::ScenarioFault>;
 
-impl CalibratedTable<'_> {
+impl CalibratedBenchmark<'_> {
     async fn measure(&mut self, scenario: &Scenario) -> Result<ScenarioResult, participants::ScenarioFault> {
         let measured = run(self.testbed, scenario).await?;
         self.report.add(measured.clone());
@@ -179,17 +179,19 @@ impl CalibratedTable<'_> {
             "With no size limit, the model completes 1,000 settlements in one transaction in {:.2} s. A Seriatim \
              transaction holds at most {}, so the benchmark settles that many and compares the result with the \
              model's prediction for that size.",
-            SplitPlan { batch: burst::COUNT, ..whole.clone() }.predict(burst::COUNT, &model).as_secs_f64(),
+            SplitPlan { batch: burst::SETTLEMENT_COUNT, ..whole.clone() }
+                .predict(burst::SETTLEMENT_COUNT, &model)
+                .as_secs_f64(),
             SETTLEMENTS_MAX,
         ));
         let fastest = burst::plan(&model, self.report);
         for (label, count, plan) in [
-            ("1,000, tree of 10 × 10 × 10".to_owned(), burst::COUNT, tree),
+            ("1,000, tree of 10 × 10 × 10".to_owned(), burst::SETTLEMENT_COUNT, tree),
             ("200 in one transaction".to_owned(), SETTLEMENTS_MAX, whole),
-            (burst::PLANNED.to_owned(), burst::COUNT, fastest),
+            (burst::PLANNED_BURST_LABEL.to_owned(), burst::SETTLEMENT_COUNT, fastest),
         ] {
             let predicted = plan.predict(count, &model).as_secs_f64();
-            let config = StrategyConfig::Split { plan: Some(plan), gather: GATHER };
+            let config = StrategyConfig::Split { plan: Some(plan), gather: GATHER_TIME };
             let scenario = Scenario::new(label.clone(), config, ArrivalPattern::Burst { count }).with_proposals(50);
             let measured = self.measure(&scenario).await?;
             self.row(FigureRow::new(
@@ -212,7 +214,7 @@ impl CalibratedTable<'_> {
 
     async fn batching(&mut self) -> PartResult {
         let mut points = Vec::new();
-        for batch in BATCHES {
+        for batch in BATCH_SIZES {
             let strategy = StrategyConfig::Batching { batch, linger: Duration::from_millis(5) };
             let scenario =
                 Scenario::new(format!("batches of {batch}"), strategy, closed(4 * batch, 2 * SECOND, 8 * SECOND));
@@ -249,14 +251,14 @@ impl CalibratedTable<'_> {
     async fn per_position(&mut self) -> PartResult {
         let label = "per position";
         // each position needs one batch in flight and another that is collecting requests
-        for (batch, in_flight) in [(1, 400), (50, 3 * 50 * POSITIONS)] {
+        for (batch, in_flight) in [(1, 400), (50, 3 * 50 * HOT_POSITION_COUNT)] {
             let strategy = StrategyConfig::PerPosition { batch, linger: linger(batch) };
             let over_many = Scenario::new(
-                format!("{POSITIONS} positions, batches of {batch}"),
+                format!("{HOT_POSITION_COUNT} positions, batches of {batch}"),
                 strategy.clone(),
-                closed(in_flight, 4 * SECOND, MANY_CYCLES),
+                closed(in_flight, 4 * SECOND, LOCKSTEP_RUN_DURATION),
             );
-            self.rate(label, over_many.with_parties(POSITIONS)).await?;
+            self.rate(label, over_many.with_parties(HOT_POSITION_COUNT)).await?;
             let hot = Scenario::new(
                 format!("a hot position, batches of {batch}"),
                 strategy,
@@ -270,15 +272,18 @@ impl CalibratedTable<'_> {
     async fn bookkeeping(&mut self) -> PartResult {
         let label = "bookkeeping shards";
         let strategy = |batch| StrategyConfig::Bookkeeping { batch, linger: linger(batch), net_at: 100 };
-        let batched =
-            Scenario::new("one total position, batches of 50", strategy(50), closed(16_000, 3 * SECOND, MANY_CYCLES));
+        let batched = Scenario::new(
+            "one total position, batches of 50",
+            strategy(50),
+            closed(16_000, 3 * SECOND, LOCKSTEP_RUN_DURATION),
+        );
         self.rate(label, batched).await?;
         // proposals are batched so that the ledger has room for 500 settlements per second
         let at_500 =
             Scenario::new("500 settlements/s", strategy(1), open(500, 2 * SECOND, 8 * SECOND)).with_proposals(50);
         let measured = self.measure(&at_500).await?;
         let netting = measured.upkeep_per_second;
-        let share = netting * self.costs.work_fixed * NETTING_UNITS;
+        let share = netting * self.costs.work_fixed * NETTING_COST_UNITS;
         let live = measured.live_positions.iter().map(|(_, live)| *live).max().unwrap_or_default();
         // each of the two assets is netted at 100 positions; add the positions created during one netting transaction
         let bound = 2.0 * (100.0 + 500.0 * (self.costs.latency(0) + self.costs.latency(1)));
@@ -321,7 +326,7 @@ impl CalibratedTable<'_> {
     async fn shards(&mut self) -> PartResult {
         for batch in [1, 50] {
             let mut knee = Curve::knee(batch);
-            for shards in KNEE {
+            for shards in SHARD_COUNTS {
                 let strategy = StrategyConfig::Shards { target: shards, batch, linger: linger(batch) };
                 // enough in flight that every shard always has work: proposals take about as long as settlements
                 let capacity = self.costs.capacity(batch);
@@ -331,7 +336,7 @@ impl CalibratedTable<'_> {
                 let scenario = Scenario::new(
                     format!("{shards} shards, batches of {batch}"),
                     strategy,
-                    closed(in_flight, 3 * SECOND, if shards < 100 { 6 * SECOND } else { MANY_CYCLES }),
+                    closed(in_flight, 3 * SECOND, if shards < 100 { 6 * SECOND } else { LOCKSTEP_RUN_DURATION }),
                 );
                 let measured = self.rate("shard pool", scenario).await?;
                 knee.points.push(CurvePoint {
@@ -348,8 +353,8 @@ impl CalibratedTable<'_> {
     async fn p99(&mut self) -> PartResult {
         let strategy = StrategyConfig::P99 { target: 100, batch: 1, linger: Duration::ZERO };
         for (name, sizes) in [
-            ("log-normal sizes", Sizes::LogNormal { median: 1_000.0, sigma: 1.0 }),
-            ("Pareto sizes", Sizes::Pareto { smallest: 500.0, alpha: 1.5 }),
+            ("log-normal sizes", SizeDistribution::LogNormal { median: 1_000.0, sigma: 1.0 }),
+            ("Pareto sizes", SizeDistribution::Pareto { smallest: 500.0, alpha: 1.5 }),
         ] {
             let scenario = Scenario::new(name, strategy.clone(), open(200, 5 * SECOND, 15 * SECOND)).with_sizes(sizes);
             let measured = self.measure(&scenario).await?;
@@ -383,8 +388,12 @@ impl CalibratedTable<'_> {
         let strategy = StrategyConfig::Shards { target: 100, batch: 1, linger: Duration::ZERO };
         let all = u64::try_from(participants::Participants::holding()).unwrap_or(u64::MAX);
         for (name, size_count, sizes) in [
-            ("8 of 55 % of what is left, no slower than per position", 8, Sizes::Shares { of: all, percent: 55 }),
-            ("1 of all that is held", 1, Sizes::Fixed(all)),
+            (
+                "8 of 55 % of what is left, no slower than per position",
+                8,
+                SizeDistribution::Shares { of: all, percent: 55 },
+            ),
+            ("1 of all that is held", 1, SizeDistribution::Fixed(all)),
         ] {
             let scenario =
                 Scenario::new(name, strategy.clone(), ArrivalPattern::Burst { count: size_count }).with_sizes(sizes);
@@ -401,7 +410,7 @@ impl CalibratedTable<'_> {
         let name = "1 of all that 999 small ones leave, at the same time";
         let measured = self.measure(&burst::with_large_last(name, strategy.clone())).await?;
         let rate = self.costs.rate(&strategy, 1).unwrap_or_default();
-        let bound = (count(burst::COUNT) / rate + 2.0 * self.costs.latency(1)) * 1.05;
+        let bound = (count(burst::SETTLEMENT_COUNT) / rate + 2.0 * self.costs.latency(1)) * 1.05;
         self.row(FigureRow::new(
             "large settlements",
             name,
@@ -415,16 +424,16 @@ impl CalibratedTable<'_> {
 }
 
 fn closed(in_flight: usize, warm_up: Duration, length: Duration) -> ArrivalPattern {
-    ArrivalPattern::Closed { in_flight, warm_up, length }
+    ArrivalPattern::ClosedLoop { in_flight, warm_up, length }
 }
 
 fn open(rate: u32, warm_up: Duration, length: Duration) -> ArrivalPattern {
-    ArrivalPattern::Open { rate, warm_up, length }
+    ArrivalPattern::OpenLoop { rate, warm_up, length }
 }
 
 /// The duration of runs whose clients propose and settle almost in lockstep. It spans many cycles, so that the partial
 /// cycles at the start and end barely affect the result.
-const MANY_CYCLES: Duration = Duration::from_secs(12);
+const LOCKSTEP_RUN_DURATION: Duration = Duration::from_secs(12);
 
 /// How long a batch waits for more requests: short compared with the model's latencies, and zero without batches.
 const fn linger(batch: usize) -> Duration {

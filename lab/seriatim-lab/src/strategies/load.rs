@@ -15,21 +15,21 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::participants::{Participants, ScenarioFault};
-use super::sizes::SizeSource;
+use super::sizes::SizeGenerator;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario};
 use bench::report::{Latency, count, number};
 use bench::schedule::Schedule;
 
 /// Highest latency that the histograms distinguish, in microseconds.
-const LATENCY_MAX: u64 = 3_600_000_000;
+const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
 /// How many times the unspent positions are counted during a run.
-const SAMPLES: u32 = 40;
+const POSITION_SAMPLE_COUNT: u32 = 40;
 /// The number of equal intervals into which a measurement is divided. Each is reported separately, so that a comparison
 /// of two runs can show a spread.
-const PARTS: u32 = 5;
+const MEASUREMENT_PARTS: u32 = 5;
 /// Number of proposals that are made concurrently before a burst.
-const PROPOSED_AT_ONCE: usize = 2_000;
+const CONCURRENT_PROPOSALS: usize = 2_000;
 
 /// The throughput and latency of a run, or of a part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
@@ -119,7 +119,7 @@ impl ScenarioResult {
 }
 
 #[derive(Debug)]
-struct Tally {
+struct OutcomeTally {
     begun: Instant,
     window: Option<(Instant, Instant)>,
     in_steps: bool,
@@ -136,16 +136,17 @@ struct Tally {
     acknowledged: BTreeSet<TransactionId>,
 }
 
-impl Tally {
+impl OutcomeTally {
     fn new(window: Option<(Instant, Instant)>, in_steps: bool) -> Self {
-        let histogram = || Histogram::new_with_max(LATENCY_MAX, 3).expect("the bounds are constants that are allowed");
+        let histogram =
+            || Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("the bounds are constants that are allowed");
         Self {
             begun: Instant::now(),
             window,
             in_steps,
             transactions: BTreeMap::new(),
             latency: histogram(),
-            latency_of_parts: window.iter().flat_map(|_| (0..PARTS).map(|_| histogram())).collect(),
+            latency_of_parts: window.iter().flat_map(|_| (0..MEASUREMENT_PARTS).map(|_| histogram())).collect(),
             settle_latency: histogram(),
             failed: BTreeMap::new(),
             unknown: 0,
@@ -196,7 +197,7 @@ impl Tally {
     /// The index of the part of the measurement to which this time belongs.
     fn part_of(&self, at: Instant) -> Option<usize> {
         let (begin, end) = self.window?;
-        let part = ((at - begin).as_nanos() * u128::from(PARTS)).checked_div((end - begin).as_nanos())?;
+        let part = ((at - begin).as_nanos() * u128::from(MEASUREMENT_PARTS)).checked_div((end - begin).as_nanos())?;
         usize::try_from(part).ok()
     }
 
@@ -215,7 +216,7 @@ impl Tally {
         let mut outcomes: Vec<(Instant, u64)> =
             self.transactions.values().copied().filter(|(at, _)| inside(*at)).collect();
         if let (Some((begin, end)), false) = (self.window, self.in_steps) {
-            let parts = if part.is_some() { f64::from(PARTS) } else { 1.0 };
+            let parts = if part.is_some() { f64::from(MEASUREMENT_PARTS) } else { 1.0 };
             return outcomes.iter().map(|(_, count)| number(*count)).sum::<f64>() * parts / (end - begin).as_secs_f64();
         }
         outcomes.sort_unstable();
@@ -243,16 +244,16 @@ fn slope(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
 }
 
 fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(LATENCY_MAX)
+    u64::try_from(time.as_micros()).unwrap_or(LATENCY_MICROS_MAX)
 }
 
-type SharedTally = Arc<Mutex<Tally>>;
+type SharedTally = Arc<Mutex<OutcomeTally>>;
 
 /// Runs a scenario. When this returns, all its transactions have an outcome.
 pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResult, ScenarioFault> {
     let participants = Participants::open(testbed, scenario).await?;
     let participants = Arc::new(participants);
-    let sizes = Arc::new(Mutex::new(SizeSource::new(scenario.sizes, testbed.run)));
+    let sizes = Arc::new(Mutex::new(SizeGenerator::new(scenario.sizes, testbed.run)));
     let mut burst_ended = None;
     let (ended, burst) = match scenario.load {
         ArrivalPattern::Burst { count } => {
@@ -260,15 +261,15 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
             burst_ended = Some(last);
             (ended, last - begun)
         }
-        ArrivalPattern::Closed { in_flight, warm_up, length } => {
+        ArrivalPattern::ClosedLoop { in_flight, warm_up, length } => {
             let (warm_up, length) = (warm_up * testbed.slowdown, length * testbed.slowdown);
             (closed(&participants, &sizes, in_flight, (warm_up, length), testbed.in_steps).await, Duration::ZERO)
         }
-        ArrivalPattern::Open { rate, warm_up, length } => {
+        ArrivalPattern::OpenLoop { rate, warm_up, length } => {
             (open_loop(&participants, &sizes, rate, (warm_up, length), testbed).await, Duration::ZERO)
         }
     };
-    let ScenarioEnd { tally, live_positions, before } = ended;
+    let RawMeasurements { tally, live_positions, before } = ended;
     let mut measured = summarize(&tally, &participants, &before, testbed.slowdown);
     measured.scenario.clone_from(&scenario.name);
     measured.strategy = scenario.strategy.to_string();
@@ -276,7 +277,7 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
     measured.burst_ended = burst_ended;
     let scale = f64::from(testbed.slowdown);
     measured.live_positions = live_positions.into_iter().map(|(at, live)| (at / scale, live)).collect();
-    if let ArrivalPattern::Open { rate, .. } = scenario.load {
+    if let ArrivalPattern::OpenLoop { rate, .. } = scenario.load {
         measured.offered_per_second = Some(f64::from(rate));
     }
     if scenario.strategy == StrategyConfig::Naive {
@@ -286,8 +287,8 @@ pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResul
     Ok(measured)
 }
 
-struct ScenarioEnd {
-    tally: Tally,
+struct RawMeasurements {
+    tally: OutcomeTally,
     live_positions: Vec<(f64, u64)>,
     /// The strategies' counters at the start of the measurement.
     before: Metrics,
@@ -296,18 +297,18 @@ struct ScenarioEnd {
 /// Runs a burst; also returns the times of the first request and of the last outcome.
 async fn burst(
     participants: &Arc<Participants>,
-    sizes: &Mutex<SizeSource>,
+    sizes: &Mutex<SizeGenerator>,
     count: usize,
-) -> Result<(ScenarioEnd, Instant, Instant), ScenarioFault> {
+) -> Result<(RawMeasurements, Instant, Instant), ScenarioFault> {
     let drawn: Vec<i128> = {
         let mut sizes = sizes.lock().unwrap_or_else(PoisonError::into_inner);
         (0..count).map(|_| sizes.draw()).collect()
     };
     let seller = |number: usize| &participants.sellers[number % participants.sellers.len()];
     let proposing = drawn.iter().enumerate().map(|(number, size)| participants.propose(seller(number), *size));
-    let proposals: Vec<_> = stream::iter(proposing).buffered(PROPOSED_AT_ONCE).collect().await;
+    let proposals: Vec<_> = stream::iter(proposing).buffered(CONCURRENT_PROPOSALS).collect().await;
     let proposals = proposals.into_iter().collect::<Result<Vec<_>, _>>().map_err(ScenarioFault::Proposal)?;
-    let mut tally = Tally::new(None, false);
+    let mut tally = OutcomeTally::new(None, false);
     let begun = tally.begun;
     let pending: Vec<_> = proposals
         .into_iter()
@@ -325,19 +326,19 @@ async fn burst(
             Err(fault) => tally.failed(&fault),
         }
     }
-    Ok((ScenarioEnd { tally, live_positions: Vec::new(), before: Metrics::default() }, begun, last))
+    Ok((RawMeasurements { tally, live_positions: Vec::new(), before: Metrics::default() }, begun, last))
 }
 
 async fn closed(
     participants: &Arc<Participants>,
-    sizes: &Arc<Mutex<SizeSource>>,
+    sizes: &Arc<Mutex<SizeGenerator>>,
     in_flight: usize,
     (warm_up, length): (Duration, Duration),
     in_steps: bool,
-) -> ScenarioEnd {
+) -> RawMeasurements {
     let begin = Instant::now() + warm_up;
     let end = begin + length;
-    let tally: SharedTally = Arc::new(Mutex::new(Tally::new(Some((begin, end)), in_steps)));
+    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), in_steps)));
     let workers = (0..in_flight).map(|number| {
         let (participants, sizes, tally) = (Arc::clone(participants), Arc::clone(sizes), Arc::clone(&tally));
         tokio::spawn(async move {
@@ -354,17 +355,17 @@ async fn closed(
 /// applied.
 async fn open_loop(
     participants: &Arc<Participants>,
-    sizes: &Arc<Mutex<SizeSource>>,
+    sizes: &Arc<Mutex<SizeGenerator>>,
     rate: u32,
     (warm_up, length): (Duration, Duration),
     testbed: &Testbed,
-) -> ScenarioEnd {
+) -> RawMeasurements {
     let schedule = Schedule::new(rate, 1).expect("the rate is above zero");
     let arrivals = schedule.arrivals_before(warm_up + length);
     let start = Instant::now();
     let begin = start + warm_up * testbed.slowdown;
     let end = begin + length * testbed.slowdown;
-    let tally: SharedTally = Arc::new(Mutex::new(Tally::new(Some((begin, end)), testbed.in_steps)));
+    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), testbed.in_steps)));
     let loading = async {
         let mut running = JoinSet::new();
         for arrival in 0..arrivals {
@@ -382,12 +383,18 @@ async fn open_loop(
     finish(participants, Arc::clone(&tally), (begin, end), loading).await
 }
 
-fn draw(sizes: &Mutex<SizeSource>) -> i128 {
+fn draw(sizes: &Mutex<SizeGenerator>) -> i128 {
     sizes.lock().unwrap_or_else(PoisonError::into_inner).draw()
 }
 
 /// Proposes and settles one trade. Latency is measured from `started_at`, the actual or scheduled start time.
-async fn settle_one(participants: &Participants, number: usize, size: i128, since: Instant, tally: &Mutex<Tally>) {
+async fn settle_one(
+    participants: &Participants,
+    number: usize,
+    size: i128,
+    since: Instant,
+    tally: &Mutex<OutcomeTally>,
+) {
     let seller = &participants.sellers[number % participants.sellers.len()];
     let requested;
     let outcome = match participants.propose(seller, size).await {
@@ -413,9 +420,9 @@ async fn finish<T>(
     tally: SharedTally,
     window: (Instant, Instant),
     load: impl Future<Output = T>,
-) -> ScenarioEnd {
+) -> RawMeasurements {
     let begun = Instant::now();
-    let mut ticks = interval(((window.1 - begun) / SAMPLES).max(Duration::from_millis(10)));
+    let mut ticks = interval(((window.1 - begun) / POSITION_SAMPLE_COUNT).max(Duration::from_millis(10)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut live_positions = Vec::new();
     let mut before = None;
@@ -431,9 +438,9 @@ async fn finish<T>(
             }
         }
     }
-    let empty = Tally::new(None, false);
+    let empty = OutcomeTally::new(None, false);
     let tally = std::mem::replace(&mut *tally.lock().unwrap_or_else(PoisonError::into_inner), empty);
-    ScenarioEnd { tally, live_positions, before: before.unwrap_or_default() }
+    RawMeasurements { tally, live_positions, before: before.unwrap_or_default() }
 }
 
 /// The sum of the hot parties' strategy counters.
@@ -475,7 +482,7 @@ fn since(before: &Metrics, now: Metrics) -> Metrics {
     }
 }
 
-fn summarize(tally: &Tally, participants: &Participants, before: &Metrics, slowdown: u32) -> ScenarioResult {
+fn summarize(tally: &OutcomeTally, participants: &Participants, before: &Metrics, slowdown: u32) -> ScenarioResult {
     let scale = f64::from(slowdown);
     let done = since(before, metrics_of(participants));
     let sequenced = done.committed + done.wasted;
@@ -541,7 +548,7 @@ mod tests {
         let begin = Instant::now();
         let (second, milli) = (Duration::from_secs(1), Duration::from_millis(1));
         for idle_second in 0..5 {
-            let mut tally = Tally::new(Some((begin, begin + second * 5)), false);
+            let mut tally = OutcomeTally::new(Some((begin, begin + second * 5)), false);
             for at in (0..5_000_u32).filter(|at| at / 1_000 != idle_second) {
                 let mut name = [0; 32];
                 name[..4].copy_from_slice(&at.to_le_bytes());

@@ -8,7 +8,7 @@ use client::strategy::{CostModel, StrategyConfig};
 use super::load::{Performance, ScenarioResult, run};
 use super::model::{Costs, fit};
 use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, SLOW_LEDGER_THROUGHPUT, StrategiesReport};
-use super::sizes::Sizes;
+use super::sizes::SizeDistribution;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario, batch_of, burst, participants};
 use crate::compare::median;
@@ -16,11 +16,11 @@ use bench::report::{count, whole};
 
 /// The batch sizes to measure. They are shuffled so that batch size does not correlate with the ledger's growth during
 /// the benchmark.
-const SWEEP: [usize; 7] = [10, 100, 1, 50, 5, 25, 2];
+const SWEEP_BATCH_SIZES: [usize; 7] = [10, 100, 1, 50, 5, 25, 2];
 /// The number of hot parties in batched per-position runs. Like `HOT_POSITIONS_UNBATCHED`, it is enough to saturate the
 /// ledger.
-const POSITIONS: usize = 128;
-const POSITIONS_UNBATCHED: usize = 512;
+const HOT_POSITIONS: usize = 128;
+const HOT_POSITIONS_UNBATCHED: usize = 512;
 /// The number of full bookkeeping batches in flight at once. It equals the shard count of the fastest shard pool.
 const BOOKKEEPING_BATCHES: usize = 16;
 /// Batches in flight per position: one settles, the next is proposed, and the others wait.
@@ -29,14 +29,14 @@ const BATCHES_PER_POSITION: usize = 4;
 const IN_FLIGHT_MAX: usize = 40_000;
 /// The median settlement quantity, in minor units. With `SIZE_SIGMA`, one quantity in a hundred is more than ten times
 /// the median.
-const MEDIAN: f64 = 1_000.0;
-const SIGMA: f64 = 1.0;
-const SIZES: Sizes = Sizes::LogNormal { median: MEDIAN, sigma: SIGMA };
+const SIZE_MEDIAN: f64 = 1_000.0;
+const SIZE_SIGMA: f64 = 1.0;
+const SIZE_DISTRIBUTION: SizeDistribution = SizeDistribution::LogNormal { median: SIZE_MEDIAN, sigma: SIZE_SIGMA };
 /// Share of the peak rate to offer in an open loop, in percent.
 const OFFERED_PERCENT: u32 = 70;
 /// The percentage of the peak rate offered in a second open-loop run, which shows whether the peak is an artefact of
 /// closed-loop measurement.
-const NEARLY_ALL_PERCENT: u32 = 95;
+const NEAR_PEAK_PERCENT: u32 = 95;
 /// The highest p99 latency, at [`OFFERED_PERCENT`] of peak throughput, that incurs no ranking penalty. Strategies are
 /// ranked by peak throughput, which is divided by N if the latency is N times this limit.
 const P99_MAX_MS: f64 = 100.0;
@@ -47,7 +47,7 @@ pub const LATENCY_RUNS: usize = 3;
 const COLD_WARM_UP_FACTOR: u32 = 5;
 
 /// A figure's name, its unit, and the function that extracts its value.
-type Figure = (&'static str, &'static str, fn(&Performance) -> f64);
+type FigureDefinition = (&'static str, &'static str, fn(&Performance) -> f64);
 
 /// The settings of native mode, which benchmarks the strategies on a cluster at full speed.
 #[derive(Debug, Clone)]
@@ -102,7 +102,7 @@ pub trait NativeObserver: Sync {
 
 /// The best strategy so far under one constraint.
 #[derive(Debug, Clone)]
-pub struct Best {
+pub struct BestStrategy {
     /// The condition under which strategies are compared.
     pub constraint: &'static str,
     /// The highest-scoring strategy under this constraint.
@@ -115,7 +115,7 @@ pub struct Best {
     pub below_peak: Vec<ScenarioResult>,
 }
 
-impl Best {
+impl BestStrategy {
     /// The row's label. It does not name the strategy, so that reports stay comparable.
     fn label(&self) -> String {
         format!("best on {}", self.constraint)
@@ -124,40 +124,43 @@ impl Best {
 
 /// The labels of the categories in which strategies are ranked.
 const CONSTRAINTS: [&str; 2] = ["one position with constraints", "one position under a grant"];
-const POSITION: usize = 0;
-const GRANT: usize = 1;
+const CONSTRAINED_POSITION_INDEX: usize = 0;
+const GRANTED_POSITION_INDEX: usize = 1;
 
 /// Runs the strategy benchmark in native (full-speed) mode. The caller supplies a testbed for each measurement.
-pub struct Native<'a> {
+pub struct NativeBenchmark<'a> {
     options: &'a NativeOptions,
     observer: &'a dyn NativeObserver,
     report: &'a mut StrategiesReport,
     costs: Option<Costs>,
-    best: [Option<Best>; CONSTRAINTS.len()],
+    best: [Option<BestStrategy>; CONSTRAINTS.len()],
     begun: usize,
     of: usize,
 }
 
-impl std::fmt::Debug for Native<'_> {
+impl std::fmt::Debug for NativeBenchmark<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Native").field("begun", &self.begun).field("of", &self.of).finish_non_exhaustive()
     }
 }
 
-impl<'a> Native<'a> {
+impl<'a> NativeBenchmark<'a> {
     /// Creates the benchmark and counts the runs that it will perform.
     #[must_use]
     pub fn new(options: &'a NativeOptions, observer: &'a dyn NativeObserver, report: &'a mut StrategiesReport) -> Self {
-        let swept = if options.sweep { 2 * SWEEP.len() } else { 0 };
+        let swept = if options.sweep { 2 * SWEEP_BATCH_SIZES.len() } else { 0 };
         let compete = |constraint| options.strategies.iter().any(|one| constraint_of(one) == Some(constraint));
-        let best = [POSITION, GRANT].into_iter().filter(|constraint| compete(*constraint)).count();
+        let best = [CONSTRAINED_POSITION_INDEX, GRANTED_POSITION_INDEX]
+            .into_iter()
+            .filter(|constraint| compete(*constraint))
+            .count();
         let runs = |strategy| if options.rate.is_some() { 1 } else { runs_of(strategy) };
         let runs = options.strategies.iter().map(runs).sum::<usize>();
         let of = swept + runs + if options.rate.is_some() { 0 } else { best * LATENCY_RUNS };
         report.remarks.push(format!(
-            "Except in bursts, sizes are log-normal with a median of {MEDIAN} and a sigma of {SIGMA}. A closed \
+            "Except in bursts, sizes are log-normal with a median of {SIZE_MEDIAN} and a sigma of {SIZE_SIGMA}. A closed \
              loop finds each strategy's peak throughput, and open loops then offer {OFFERED_PERCENT} % and \
-             {NEARLY_ALL_PERCENT} % of that peak. Strategies are ranked by peak throughput, divided by N if the \
+             {NEAR_PEAK_PERCENT} % of that peak. Strategies are ranked by peak throughput, divided by N if the \
              open-loop p99 latency exceeded {P99_MAX_MS} ms by a factor of N."
         ));
         Self { options, observer, report, costs: None, best: [const { None }; CONSTRAINTS.len()], begun: 0, of }
@@ -170,7 +173,7 @@ impl<'a> Native<'a> {
 
     /// The best strategy so far under each constraint.
     #[must_use]
-    pub fn best(&self) -> Vec<Best> {
+    pub fn best(&self) -> Vec<BestStrategy> {
         self.best.iter().flatten().cloned().collect()
     }
 
@@ -187,24 +190,25 @@ impl<'a> Native<'a> {
     }
 
     fn closed(&self, in_flight: usize) -> ArrivalPattern {
-        ArrivalPattern::Closed { in_flight, warm_up: self.options.warm_up, length: self.options.length }
+        ArrivalPattern::ClosedLoop { in_flight, warm_up: self.options.warm_up, length: self.options.length }
     }
 
     /// Measures batches of every size, one after another on a single position, and on enough positions to keep the ledger busy.
     /// The costs that are fitted to the result predict the later runs.
     pub async fn sweep(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
         let (mut alone, mut busy) = (Vec::new(), Vec::new());
-        for batch in SWEEP {
+        for batch in SWEEP_BATCH_SIZES {
             let strategy = StrategyConfig::PerPosition { batch, linger: Duration::from_millis(1) };
             let one = Scenario::new(
                 format!("sweep: one position, batches of {batch}"),
                 strategy.clone(),
                 self.closed(in_flight(&strategy, 1)),
             );
-            alone.push((batch, self.measure(testbed, &one.with_sizes(SIZES)).await?.settlements_per_second));
-            let name = format!("sweep: {POSITIONS} positions, batches of {batch}");
-            let load = self.closed(in_flight(&strategy, POSITIONS));
-            let many = Scenario::new(name, strategy, load).with_parties(POSITIONS).with_sizes(SIZES);
+            alone
+                .push((batch, self.measure(testbed, &one.with_sizes(SIZE_DISTRIBUTION)).await?.settlements_per_second));
+            let name = format!("sweep: {HOT_POSITIONS} positions, batches of {batch}");
+            let load = self.closed(in_flight(&strategy, HOT_POSITIONS));
+            let many = Scenario::new(name, strategy, load).with_parties(HOT_POSITIONS).with_sizes(SIZE_DISTRIBUTION);
             busy.push((batch, self.measure(testbed, &many).await?.settlements_per_second));
         }
         alone.sort_by_key(|(batch, _)| *batch);
@@ -273,18 +277,18 @@ impl<'a> Native<'a> {
             let run = self.below_peak(testbed, strategy, &peak, (OFFERED_PERCENT, self.options.warm_up), "").await?;
             score /= (run.latency_ms.p99 / P99_MAX_MS).max(1.0);
             self.report_below_peak(&strategy.to_string(), OFFERED_PERCENT, &[run]);
-            let offered = (NEARLY_ALL_PERCENT, self.options.warm_up);
+            let offered = (NEAR_PEAK_PERCENT, self.options.warm_up);
             let run = self.below_peak(testbed, strategy, &peak, offered, "").await?;
-            self.report_below_peak(&strategy.to_string(), NEARLY_ALL_PERCENT, &[run]);
+            self.report_below_peak(&strategy.to_string(), NEAR_PEAK_PERCENT, &[run]);
         }
         let Some(kind) = constraint_of(strategy) else { return Ok(()) };
-        if kind == POSITION {
+        if kind == CONSTRAINED_POSITION_INDEX {
             self.large(testbed, strategy).await?;
         }
         if let (Some(constraint), Some(best)) = (CONSTRAINTS.get(kind), self.best.get_mut(kind))
             && best.as_ref().is_none_or(|best| best.score < score)
         {
-            *best = Some(Best { constraint, strategy: strategy.clone(), peak, score, below_peak: Vec::new() });
+            *best = Some(BestStrategy { constraint, strategy: strategy.clone(), peak, score, below_peak: Vec::new() });
         }
         Ok(())
     }
@@ -300,10 +304,11 @@ impl<'a> Native<'a> {
     async fn split(&mut self, testbed: &Testbed, gather: Duration) -> Result<(), participants::ScenarioFault> {
         let fitted = self.costs.as_ref().map(Costs::model);
         let plan = burst::plan(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
-        let predicted = fitted.map(|model| (gather + plan.predict(burst::COUNT, &model)).as_secs_f64() * 1e3);
+        let predicted =
+            fitted.map(|model| (gather + plan.predict(burst::SETTLEMENT_COUNT, &model)).as_secs_f64() * 1e3);
         let strategy = StrategyConfig::Split { plan: Some(plan), gather };
         let measured = self.measure(testbed, &burst::of("split", strategy)).await?;
-        let row = FigureRow::alone("split", burst::PLANNED, "ms", measured.burst_seconds * 1e3);
+        let row = FigureRow::alone("split", burst::PLANNED_BURST_LABEL, "ms", measured.burst_seconds * 1e3);
         self.report.rows.push(FigureRow { model: predicted, ..row });
         self.report.rows.push(wasted("split", &measured));
         Ok(())
@@ -327,7 +332,7 @@ impl<'a> Native<'a> {
         let parties = parties_of(strategy);
         let in_flight = in_flight(strategy, parties);
         let scenario = Scenario::new(strategy.to_string(), strategy.clone(), self.closed(in_flight));
-        let measured = self.measure(testbed, &scenario.with_parties(parties).with_sizes(SIZES)).await?;
+        let measured = self.measure(testbed, &scenario.with_parties(parties).with_sizes(SIZE_DISTRIBUTION)).await?;
         let (label, rate) = (strategy.to_string(), measured.settlements_per_second);
         let rates = measured.samples(|part| part.settlements_per_second);
         let predicted = self.costs.as_ref().and_then(|costs| costs.rate(strategy, parties));
@@ -399,9 +404,9 @@ impl<'a> Native<'a> {
         warm_up: Duration,
         name: String,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let load = ArrivalPattern::Open { rate, warm_up, length: self.options.length };
+        let load = ArrivalPattern::OpenLoop { rate, warm_up, length: self.options.length };
         let scenario = Scenario::new(name, strategy.clone(), load);
-        self.measure(testbed, &scenario.with_parties(parties_of(strategy)).with_sizes(SIZES)).await
+        self.measure(testbed, &scenario.with_parties(parties_of(strategy)).with_sizes(SIZE_DISTRIBUTION)).await
     }
 
     fn report_below_peak(&mut self, label: &str, percent: u32, runs: &[ScenarioResult]) {
@@ -410,7 +415,7 @@ impl<'a> Native<'a> {
 
     /// Reports the medians over runs at a fixed rate.
     fn report_offered(&mut self, label: &str, rate: &str, runs: &[ScenarioResult]) {
-        let figures: [Figure; 4] = [
+        let figures: [FigureDefinition; 4] = [
             ("throughput", "1/s", |performance| performance.settlements_per_second),
             ("settlement latency p50", "ms", |performance| performance.latency_ms.p50),
             ("settlement latency p95", "ms", |performance| performance.latency_ms.p95),
@@ -431,7 +436,11 @@ impl<'a> Native<'a> {
     }
 
     /// Measures the latency of one of the best strategies once more, below its peak.
-    pub async fn latency(&mut self, testbed: &Testbed, best: &mut Best) -> Result<(), participants::ScenarioFault> {
+    pub async fn latency(
+        &mut self,
+        testbed: &Testbed,
+        best: &mut BestStrategy,
+    ) -> Result<(), participants::ScenarioFault> {
         let which = format!(", run {}", best.below_peak.len() + 1);
         let offered = (OFFERED_PERCENT, self.options.warm_up * COLD_WARM_UP_FACTOR);
         best.below_peak.push(self.below_peak(testbed, &best.strategy, &best.peak, offered, &which).await?);
@@ -439,7 +448,7 @@ impl<'a> Native<'a> {
     }
 
     /// Reports the medians and the highest p99 of the runs made by [`Self::measure_latency`].
-    pub fn report_latency(&mut self, best: &Best) {
+    pub fn report_latency(&mut self, best: &BestStrategy) {
         let label = best.label();
         self.report.remarks.push(format!("The {label} is {}.", best.strategy));
         let peak = FigureRow::alone(&label, "peak throughput", "1/s", best.peak.settlements_per_second);
@@ -454,8 +463,8 @@ impl<'a> Native<'a> {
 /// Number of hot parties with which a strategy is measured.
 const fn parties_of(strategy: &StrategyConfig) -> usize {
     match strategy {
-        StrategyConfig::PerPosition { batch: 1, .. } => POSITIONS_UNBATCHED,
-        StrategyConfig::PerPosition { .. } => POSITIONS,
+        StrategyConfig::PerPosition { batch: 1, .. } => HOT_POSITIONS_UNBATCHED,
+        StrategyConfig::PerPosition { .. } => HOT_POSITIONS,
         StrategyConfig::Naive
         | StrategyConfig::Serial
         | StrategyConfig::Split { .. }
@@ -470,8 +479,10 @@ const fn parties_of(strategy: &StrategyConfig) -> usize {
 /// Returns the index in [`CONSTRAINTS`] of the category in which the strategy is ranked, or `None` if it is not ranked.
 const fn constraint_of(strategy: &StrategyConfig) -> Option<usize> {
     match strategy {
-        StrategyConfig::Batching { .. } | StrategyConfig::Shards { .. } | StrategyConfig::P99 { .. } => Some(POSITION),
-        StrategyConfig::Bookkeeping { .. } => Some(GRANT),
+        StrategyConfig::Batching { .. } | StrategyConfig::Shards { .. } | StrategyConfig::P99 { .. } => {
+            Some(CONSTRAINED_POSITION_INDEX)
+        }
+        StrategyConfig::Bookkeeping { .. } => Some(GRANTED_POSITION_INDEX),
         StrategyConfig::Naive
         | StrategyConfig::Serial
         | StrategyConfig::PerPosition { .. }
@@ -498,8 +509,8 @@ fn in_flight(strategy: &StrategyConfig, parties: usize) -> usize {
     let lanes = match strategy {
         StrategyConfig::Shards { target, .. } | StrategyConfig::P99 { target, .. } => *target,
         // Bookkeeping does not limit its own concurrency, and more requests would only queue in the nodes.
-        StrategyConfig::Bookkeeping { batch, .. } => (POSITIONS / (*batch).max(1)).max(BOOKKEEPING_BATCHES),
-        StrategyConfig::Command => POSITIONS,
+        StrategyConfig::Bookkeeping { batch, .. } => (HOT_POSITIONS / (*batch).max(1)).max(BOOKKEEPING_BATCHES),
+        StrategyConfig::Command => HOT_POSITIONS,
         StrategyConfig::Naive
         | StrategyConfig::Serial
         | StrategyConfig::Batching { .. }
@@ -529,7 +540,7 @@ mod tests {
         ] {
             let strategy: StrategyConfig = text.parse().expect("a strategy");
             assert_eq!(in_flight(&strategy, 1), load, "{text}");
-            let rate = costs.rate(&strategy, POSITIONS).expect("the model predicts a rate");
+            let rate = costs.rate(&strategy, HOT_POSITIONS).expect("the model predicts a rate");
             assert!(rate.is_finite() && rate > 0.0, "{text}: {rate}");
         }
     }

@@ -16,15 +16,15 @@ use bench::party::key_of;
 use bench::trade::TradeFault;
 
 /// Initial stock of each hot party.
-const HOLDING: i128 = 1_000_000_000_000;
+const INITIAL_STOCK: i128 = 1_000_000_000_000;
 /// The counterparty's initial cash, issued as a single position that it keeps.
-const CASH: i128 = 1_000_000;
+const INITIAL_CASH: i128 = 1_000_000;
 /// Validity of allocations, in milliseconds.
-const ALLOCATION_MS: u64 = 3_600_000;
+const ALLOCATION_VALIDITY_MS: u64 = 3_600_000;
 /// Number of parties per issuing transaction.
-const ISSUED_TO: usize = 200;
+const PARTIES_PER_ISSUANCE: usize = 200;
 /// Number of allocations that one transaction withdraws.
-const WITHDRAWN_TOGETHER: usize = 200;
+const ALLOCATIONS_PER_WITHDRAWAL: usize = 200;
 /// How long the first proposal of a batch waits for others.
 const PROPOSALS_LINGER: Duration = Duration::from_millis(10);
 /// The timeout of settlement requests. It is as long as any run, because waiting time is part of the measurement.
@@ -104,12 +104,12 @@ impl Participants {
         let granted = matches!(scenario.strategy, StrategyConfig::Bookkeeping { .. });
         let mut acknowledged = Vec::new();
         let mut issue = sellers.begin().await?;
-        issue.issue(cash, buyer.party(), Quantity::new(CASH)).grant(cash, buyer.party());
+        issue.issue(cash, buyer.party(), Quantity::new(INITIAL_CASH)).grant(cash, buyer.party());
         acknowledged.push(commit(sellers, issue, &issuer).await?);
-        for chunk in keys.chunks(ISSUED_TO) {
+        for chunk in keys.chunks(PARTIES_PER_ISSUANCE) {
             let mut issue = sellers.begin().await?;
             for key in chunk {
-                issue.issue(stock, key.party(), Quantity::new(HOLDING));
+                issue.issue(stock, key.party(), Quantity::new(INITIAL_STOCK));
                 if granted {
                     issue.grant(stock, key.party());
                 }
@@ -142,7 +142,7 @@ impl Participants {
             buyer: open(buyers, buyer, &bookkeeping, &StrategyOptions { submitter: None, ..options }).await?,
             stock,
             cash,
-            supply: vec![(stock, Quantity::new(HOLDING * count)), (cash, Quantity::new(CASH))],
+            supply: vec![(stock, Quantity::new(INITIAL_STOCK * count)), (cash, Quantity::new(INITIAL_CASH))],
             acknowledged,
             commands: scenario.strategy == StrategyConfig::Command,
         })
@@ -151,7 +151,7 @@ impl Participants {
     /// The initial stock of a hot party.
     #[must_use]
     pub const fn holding() -> i128 {
-        HOLDING
+        INITIAL_STOCK
     }
 
     /// Terms under which this seller sells a quantity of stock for one unit of cash.
@@ -175,7 +175,7 @@ impl Participants {
         if self.commands {
             return Ok(Proposal { terms, allocations: Vec::new() });
         }
-        let expires_at = self.client.now().plus_millis(ALLOCATION_MS);
+        let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY_MS);
         let settled = self.buyer.settle(Request::Propose { terms, expires_at }).await?;
         settled.proposal.ok_or(Unsettled::NothingToFund)
     }
@@ -187,7 +187,7 @@ impl Participants {
     pub async fn withdraw(&self) -> Result<Vec<TransactionId>, ScenarioFault> {
         let wallet = Wallet::open(&self.client, &[self.buyer_key.party()], WalletOptions::default()).await?;
         let mut acknowledged = Vec::new();
-        for chunk in wallet.allocations().chunks(WITHDRAWN_TOGETHER) {
+        for chunk in wallet.allocations().chunks(ALLOCATIONS_PER_WITHDRAWAL) {
             let mut withdrawal = self.client.begin().await?;
             for allocation in chunk {
                 withdrawal.withdraw(allocation);

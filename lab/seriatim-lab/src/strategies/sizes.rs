@@ -7,7 +7,7 @@ use bench::report::whole;
 
 /// A distribution of quantities, in minor units.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Sizes {
+pub enum SizeDistribution {
     /// Every request is for one unit.
     One,
     /// Every request is for the given quantity.
@@ -44,36 +44,36 @@ pub enum Sizes {
 
 /// A seeded, deterministic generator of settlement quantities.
 #[derive(Debug)]
-pub struct SizeSource {
-    sizes: Sizes,
+pub struct SizeGenerator {
+    sizes: SizeDistribution,
     taken: u64,
     random: StdRng,
 }
 
-impl SizeSource {
+impl SizeGenerator {
     /// Creates a generator with the given distribution and seed.
     #[must_use]
-    pub fn new(sizes: Sizes, seed: u64) -> Self {
+    pub fn new(sizes: SizeDistribution, seed: u64) -> Self {
         Self { sizes, taken: 0, random: StdRng::seed_from_u64(seed) }
     }
 
     /// The next quantity, at least one.
     pub fn draw(&mut self) -> i128 {
         let size = match self.sizes {
-            Sizes::One => 1,
-            Sizes::Fixed(size) => size,
-            Sizes::Shares { of, percent } => {
+            SizeDistribution::One => 1,
+            SizeDistribution::Fixed(size) => size,
+            SizeDistribution::Shares { of, percent } => {
                 let size = of.saturating_sub(self.taken) / 100 * percent;
                 self.taken += size;
                 size
             }
-            Sizes::OnesThenAll { ones, of } if self.taken == ones => of.saturating_sub(ones),
-            Sizes::OnesThenAll { .. } => {
+            SizeDistribution::OnesThenAll { ones, of } if self.taken == ones => of.saturating_sub(ones),
+            SizeDistribution::OnesThenAll { .. } => {
                 self.taken += 1;
                 1
             }
-            Sizes::LogNormal { median, sigma } => whole(median * (sigma * self.normal()).exp()),
-            Sizes::Pareto { smallest, alpha } => whole(smallest / self.above_zero().powf(1.0 / alpha)),
+            SizeDistribution::LogNormal { median, sigma } => whole(median * (sigma * self.normal()).exp()),
+            SizeDistribution::Pareto { smallest, alpha } => whole(smallest / self.above_zero().powf(1.0 / alpha)),
         };
         i128::from(size.max(1))
     }
@@ -94,8 +94,8 @@ impl SizeSource {
 mod tests {
     use super::*;
 
-    fn quantile(sizes: Sizes, part: usize) -> i128 {
-        let mut source = SizeSource::new(sizes, 1);
+    fn quantile(sizes: SizeDistribution, part: usize) -> i128 {
+        let mut source = SizeGenerator::new(sizes, 1);
         let mut drawn: Vec<i128> = (0..200_000).map(|_| source.draw()).collect();
         drawn.sort_unstable();
         drawn[drawn.len() * part / 100]
@@ -104,15 +104,15 @@ mod tests {
     #[test]
     fn sizes_follow_their_distributions() {
         let about = |found: i128, wanted: i128| assert!((found - wanted).abs() * 10 <= wanted, "{found} {wanted}");
-        let normal = Sizes::LogNormal { median: 1_000.0, sigma: 1.0 };
+        let normal = SizeDistribution::LogNormal { median: 1_000.0, sigma: 1.0 };
         about(quantile(normal, 50), 1_000);
         // the 99th percentile is the median times exp(2.326)
         about(quantile(normal, 99), 10_240);
-        let pareto = Sizes::Pareto { smallest: 100.0, alpha: 1.5 };
+        let pareto = SizeDistribution::Pareto { smallest: 100.0, alpha: 1.5 };
         about(quantile(pareto, 50), 158);
         about(quantile(pareto, 99), 2_154);
-        assert_eq!((quantile(Sizes::One, 99), quantile(Sizes::Fixed(7), 1)), (1, 7));
-        let mut source = SizeSource::new(Sizes::OnesThenAll { ones: 2, of: 10 }, 1);
+        assert_eq!((quantile(SizeDistribution::One, 99), quantile(SizeDistribution::Fixed(7), 1)), (1, 7));
+        let mut source = SizeGenerator::new(SizeDistribution::OnesThenAll { ones: 2, of: 10 }, 1);
         assert_eq!([(); 3].map(|()| source.draw()), [1, 1, 8]);
     }
 }

@@ -4,7 +4,7 @@ use client::Client;
 use client::strategy::{CostModel, Outbox};
 
 /// The counterparty nets its positions of an asset once it holds this many. Applies to ledgers without a cost model.
-pub const COUNTERPARTY_NETS_AT: usize = 100;
+pub const COUNTERPARTY_NETTING_THRESHOLD: usize = 100;
 
 /// The environment in which scenarios run.
 #[derive(Debug, Clone)]

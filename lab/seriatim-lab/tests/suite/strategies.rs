@@ -7,12 +7,12 @@ use bench::audit::{ExpectedState, audit};
 use client::strategy::CostModel;
 use client::testkit::LocalLedger;
 use seriatim_lab::strategies::calibrated::{CalibratedPart, run_command, run_part};
-use seriatim_lab::strategies::native::{LATENCY_RUNS, Native, NativeObserver, NativeOptions};
+use seriatim_lab::strategies::native::{LATENCY_RUNS, NativeBenchmark, NativeObserver, NativeOptions};
 use seriatim_lab::strategies::report::StrategiesReport;
 use seriatim_lab::strategies::testbed::Testbed;
 
 /// The number of report rows that each part of the calibrated benchmark should produce.
-const PARTS: [(CalibratedPart, usize); CalibratedPart::ALL.len()] = [
+const EXPECTED_ROW_COUNTS: [(CalibratedPart, usize); CalibratedPart::ALL.len()] = [
     (CalibratedPart::Naive, 3),
     (CalibratedPart::Serial, 2),
     (CalibratedPart::Split, 3),
@@ -55,7 +55,7 @@ async fn assert_sound(testbed: &Testbed, report: &StrategiesReport, name: &str) 
 /// Runs one part of the calibrated benchmark, and asserts that every figure meets its expectation and that the final
 /// state passes the audit.
 async fn assert_part_holds(part: CalibratedPart) {
-    let rows = PARTS.iter().find(|(named, _)| *named == part).unwrap().1;
+    let rows = EXPECTED_ROW_COUNTS.iter().find(|(named, _)| *named == part).unwrap().1;
     let testbed = testbed(CostModel::SLOW_LEDGER);
     let mut report = StrategiesReport::new("calibrated");
     run_part(&testbed, part, &mut report).await.unwrap();
@@ -66,13 +66,14 @@ async fn assert_part_holds(part: CalibratedPart) {
 }
 
 /// The slowest parts of the calibrated benchmark, each of which has a separate test.
-const LONG: [CalibratedPart; 3] = [CalibratedPart::PerPosition, CalibratedPart::Bookkeeping, CalibratedPart::Shards];
+const SLOW_PARTS: [CalibratedPart; 3] =
+    [CalibratedPart::PerPosition, CalibratedPart::Bookkeeping, CalibratedPart::Shards];
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
 async fn calibrated_figures_match_the_model_and_the_end_state_is_sound() {
-    assert_eq!(PARTS.map(|(part, _)| part), CalibratedPart::ALL);
-    for part in CalibratedPart::ALL.into_iter().filter(|part| !LONG.contains(part)) {
+    assert_eq!(EXPECTED_ROW_COUNTS.map(|(part, _)| part), CalibratedPart::ALL);
+    for part in CalibratedPart::ALL.into_iter().filter(|part| !SLOW_PARTS.contains(part)) {
         assert_part_holds(part).await;
     }
 }
@@ -107,9 +108,9 @@ async fn commands_are_as_fast_on_any_number_of_processors() {
 
 /// Records the latest progress notification: the number of the current run and the total number of runs.
 #[derive(Default)]
-struct Announced(Mutex<(usize, usize)>);
+struct ProgressRecorder(Mutex<(usize, usize)>);
 
-impl NativeObserver for Announced {
+impl NativeObserver for ProgressRecorder {
     fn begins(&self, _name: &str, number: usize, of: usize) {
         *self.0.lock().unwrap() = (number, of);
     }
@@ -129,8 +130,8 @@ async fn every_strategy_has_its_native_runs_and_leaves_nothing_behind() {
         rate: None,
     };
     let (testbed, announced, mut report) =
-        (testbed(CostModel::SLOW_LEDGER), Announced::default(), StrategiesReport::new("native"));
-    let mut native = Native::new(&options, &announced, &mut report);
+        (testbed(CostModel::SLOW_LEDGER), ProgressRecorder::default(), StrategiesReport::new("native"));
+    let mut native = NativeBenchmark::new(&options, &announced, &mut report);
     for strategy in &options.strategies {
         native.strategy(&testbed, strategy).await.unwrap();
     }

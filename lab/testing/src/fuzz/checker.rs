@@ -3,7 +3,7 @@
 //! the input's size.
 
 use borsh::BorshDeserialize;
-use checker::{Attestation, Chunk, Replay, ReplayCopy, Statement};
+use checker::{Attestation, Chunk, Replay, ReplayCheckpoint, Statement};
 use ledger::ClusterId;
 use ledger::identifier::canonical_bytes;
 
@@ -26,10 +26,10 @@ pub fn evidence(bytes: &[u8]) {
 /// Checks that a decoded prover checkpoint round-trips, with and without its checksum, and that restoring it does not
 /// panic.
 pub fn replay_copy(bytes: &[u8]) {
-    if let Ok(copy) = ReplayCopy::from_bytes(bytes) {
+    if let Ok(copy) = ReplayCheckpoint::from_bytes(bytes) {
         assert_eq!(copy.to_bytes(), bytes);
     }
-    let Ok(copy) = ReplayCopy::try_from_slice(bytes) else { return };
+    let Ok(copy) = ReplayCheckpoint::try_from_slice(bytes) else { return };
     assert_eq!(canonical_bytes(&copy), bytes);
     let Some(cluster) = bytes.first_chunk::<32>() else { return };
     let _replay = copy.replay(ClusterId::from_bytes(*cluster), 7);

@@ -4,7 +4,7 @@ use checker::Invariant::{
     Admission, Commitment, Completeness, Composition, Conservation, Constraint, Group, Observation, Order, Outcome,
     PostState, PreState, RealTime,
 };
-use checker::collect::Line;
+use checker::collect::TransactionClaims;
 use checker::evidence::Fate;
 use checker::frontier::Standing;
 use checker::{Chunk, Invariant};
@@ -13,22 +13,22 @@ use ledger::{
     ClusterId, Limits, LogTime, RecordedOutcome, Rejection, Sequence, Signature, TermsAction, Transaction, Unlock,
 };
 
-use super::{Scene, SceneDraft, output, sign, terms};
+use super::{SampleHistory, TransactionDraft, output, sign, terms};
 use crate::forger;
 use crate::support::key;
 
 /// A test case that falsifies the sample history. It specifies the forged chunks, the invariant that they violate, the
 /// transactions that the finding must name, and whether the solver must also detect the violation.
-pub struct Lie {
+pub struct Forgery {
     pub name: &'static str,
-    pub tell: fn(&Scene) -> Vec<Chunk>,
+    pub tell: fn(&SampleHistory) -> Vec<Chunk>,
     pub invariant: Invariant,
     pub names: &'static [&'static str],
     pub seen_by_solver: bool,
 }
 
 /// Returns every forgery that the checker and the prover must detect.
-pub fn forgeries() -> Vec<Lie> {
+pub fn forgeries() -> Vec<Forgery> {
     [
         about_races(),
         about_observations(),
@@ -50,13 +50,13 @@ fn lie(
     invariant: Invariant,
     names: &'static [&'static str],
     seen_by_solver: bool,
-    tell: fn(&Scene) -> Vec<Chunk>,
-) -> Lie {
-    Lie { name, tell, invariant, names, seen_by_solver }
+    tell: fn(&SampleHistory) -> Vec<Chunk>,
+) -> Forgery {
+    Forgery { name, tell, invariant, names, seen_by_solver }
 }
 
 /// Forgeries of the outcomes of conflicting or dependent transactions.
-fn about_races() -> Vec<Lie> {
+fn about_races() -> Vec<Forgery> {
     vec![
         lie("two outcomes swapped", Outcome, &["winner", "loser"], true, |scene| {
             scene.lie("winner", |claims, line| {
@@ -79,7 +79,10 @@ fn about_races() -> Vec<Lie> {
         lie("spending an output that was never created", Outcome, &["last*"], true, |scene| {
             let mut never = scene.names["euros"].clone();
             never.body.nonce = 99;
-            scene.replaced_by("last", SceneDraft::signed_by(&["bob"]).spend(&never, 0).pay("bob", 50, "EUR").sign(34))
+            scene.replaced_by(
+                "last",
+                TransactionDraft::signed_by(&["bob"]).spend(&never, 0).pay("bob", 50, "EUR").sign(34),
+            )
         }),
         lie("spending before the creation", Outcome, &["chained", "winner"], true, |scene| {
             scene.lie("winner", |claims, line| claims.lines.swap(line, line + 2))
@@ -106,7 +109,7 @@ fn about_races() -> Vec<Lie> {
 }
 
 /// Forgeries of a transaction's timing, or of the output states that it read.
-fn about_observations() -> Vec<Lie> {
+fn about_observations() -> Vec<Forgery> {
     vec![
         lie("order against real time", RealTime, &["chained", "loser"], true, |scene| {
             scene.chunk_with("chained", |chunk, entry| {
@@ -129,7 +132,7 @@ fn about_observations() -> Vec<Lie> {
 }
 
 /// Forgeries that report a transaction as committed although it breaks a ledger rule.
-fn about_rules() -> Vec<Lie> {
+fn about_rules() -> Vec<Forgery> {
     vec![
         lie("value created", Conservation, &["last*"], true, |scene| {
             scene.last(|draft| draft.pay("bob", 51, "EUR"))
@@ -147,7 +150,7 @@ fn about_rules() -> Vec<Lie> {
             scene.last(|draft| draft.pay("bob", 60, "EUR").pay("bob", -10, "EUR"))
         }),
         lie("a bookkeeping pair without its grant", Constraint, &["late booking*"], true, |scene| {
-            let draft = SceneDraft::signed_by(&["carol"]).pay("carol", 5, "USD").pay("carol", -5, "USD");
+            let draft = TransactionDraft::signed_by(&["carol"]).pay("carol", 5, "USD").pay("carol", -5, "USD");
             scene.replaced_by("late booking", draft.sign(20))
         }),
         lie("a bookkeeping pair after the revocation", Outcome, &["late booking", "revocation"], true, |scene| {
@@ -163,25 +166,25 @@ fn about_rules() -> Vec<Lie> {
         }),
         lie("an allocation settled under other terms", Admission, &["settlement*"], true, |scene| {
             let other = terms(77);
-            let draft = SceneDraft::signed_by(&["bob"]).unlock(&scene.names["proposal"], 0, Unlock::Settle);
+            let draft = TransactionDraft::signed_by(&["bob"]).unlock(&scene.names["proposal"], 0, Unlock::Settle);
             let draft = draft.spend(&scene.names["eur"], 0).pay("bob", 40, "USD").pay("alice", 50, "EUR");
             scene.replaced_by("settlement", draft.reveal(TermsAction::Settle, &other).sign(17))
         }),
         lie("a silent party paid less than its due", Admission, &["settlement*"], true, |scene| {
-            let draft = SceneDraft::signed_by(&["bob"]).unlock(&scene.names["proposal"], 0, Unlock::Settle);
+            let draft = TransactionDraft::signed_by(&["bob"]).unlock(&scene.names["proposal"], 0, Unlock::Settle);
             let draft =
                 draft.spend(&scene.names["eur"], 0).pay("bob", 40, "USD").pay("alice", 49, "EUR").pay("bob", 1, "EUR");
             scene.replaced_by("settlement", draft.reveal(TermsAction::Settle, &terms(1)).sign(17))
         }),
         lie("a right that nobody signed for", Admission, &["last*"], true, |scene| {
-            let draft = SceneDraft::signed_by(&["carol"]).spend(&scene.names["euros"], 0);
+            let draft = TransactionDraft::signed_by(&["carol"]).spend(&scene.names["euros"], 0);
             scene.replaced_by("last", draft.pay("carol", 50, "EUR").sign(34))
         }),
     ]
 }
 
 /// Forgeries in which a logged transaction has an invalid signature. Heads and outcomes are unchanged.
-fn about_signatures() -> Vec<Lie> {
+fn about_signatures() -> Vec<Forgery> {
     vec![
         lie("a payment signed by another key than the owner's", Admission, &["winner"], false, |scene| {
             resigned(scene, "winner", |transaction| key("carol").sign_transaction(&transaction.body))
@@ -211,7 +214,7 @@ fn about_signatures() -> Vec<Lie> {
 }
 
 /// Returns the genuine history with the first signature of the transaction `name` replaced.
-fn resigned(scene: &Scene, name: &str, signature: impl FnOnce(&Transaction) -> Signature) -> Vec<Chunk> {
+fn resigned(scene: &SampleHistory, name: &str, signature: impl FnOnce(&Transaction) -> Signature) -> Vec<Chunk> {
     scene.chunk_with(name, |chunk, entry| {
         let mut transaction = scene.names[name].clone();
         transaction.signatures[0] = signature(&transaction);
@@ -220,7 +223,7 @@ fn resigned(scene: &Scene, name: &str, signature: impl FnOnce(&Transaction) -> S
 }
 
 /// Forgeries that omit, repeat or reorder transactions, or add transactions that do not belong in the log.
-fn about_order() -> Vec<Lie> {
+fn about_order() -> Vec<Forgery> {
     vec![
         lie("a missing transaction", Commitment, &[], false, |scene| {
             scene.lie_under_the_real_head("last", |claims, line| drop(claims.lines.remove(line)))
@@ -230,14 +233,14 @@ fn about_order() -> Vec<Lie> {
         }),
         lie("a repeated transaction", Order, &["last"], true, |scene| {
             scene.lie("last", |claims, line| {
-                let repeated: Line = claims.lines[line].clone();
+                let repeated: TransactionClaims = claims.lines[line].clone();
                 claims.lines.push(repeated);
             })
         }),
         lie("a grant given twice by one transaction", Order, &["grant"], true, |scene| {
             let (_, place) = scene.place("grant");
             let mut chunks = scene.lie("grant", |claims, line| {
-                let repeated: Line = claims.lines[line].clone();
+                let repeated: TransactionClaims = claims.lines[line].clone();
                 claims.lines.push(repeated);
             });
             // Mark the output as unspent since the first occurrence, so that only the repetition reveals the forgery.
@@ -250,19 +253,19 @@ fn about_order() -> Vec<Lie> {
         }),
         lie("a transaction that is valid for longer than may be", Admission, &["last*"], true, |scene| {
             let mut body =
-                SceneDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("bob", 50, "EUR").body(34);
+                TransactionDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("bob", 50, "EUR").body(34);
             body.valid_until = LogTime::from_unix_millis(3 * Limits::V1.validity_ms_max);
             scene.replaced_by("last", sign(body, &["bob"]))
         }),
         lie("a transaction of another ledger", Admission, &["last*"], true, |scene| {
             let mut body =
-                SceneDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("bob", 50, "EUR").body(34);
+                TransactionDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("bob", 50, "EUR").body(34);
             body.cluster = ClusterId::of_name("another");
             scene.replaced_by("last", sign(body, &["bob"]))
         }),
         lie("a transaction that the log does not have", Commitment, &[], false, |scene| {
             let foreign =
-                SceneDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("carol", 50, "EUR").sign(35);
+                TransactionDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("carol", 50, "EUR").sign(35);
             let received = ReceivedTransaction::from(foreign);
             scene.lie_under_the_real_head("last", |claims, line| {
                 claims.lines[line].record.transaction = received.id();
@@ -276,7 +279,7 @@ fn about_order() -> Vec<Lie> {
 }
 
 /// Forgeries in which chunks are inconsistent with each other or with the heads.
-fn about_chunks() -> Vec<Lie> {
+fn about_chunks() -> Vec<Forgery> {
     vec![
         lie("chunks reordered", Composition, &[], false, |scene| {
             let mut chunks = scene.honest();
@@ -328,7 +331,7 @@ fn about_chunks() -> Vec<Lie> {
 }
 
 /// Forgeries of the states of outputs before or after a chunk.
-fn about_states() -> Vec<Lie> {
+fn about_states() -> Vec<Forgery> {
     vec![
         lie("an output told live before its creation", PreState, &["winner", "chained"], true, |scene| {
             let mut chunks = scene.committed("loser");
@@ -379,7 +382,7 @@ fn about_states() -> Vec<Lie> {
 }
 
 /// Forgeries in which an atomic group is split, or is rejected for a false reason.
-fn about_groups() -> Vec<Lie> {
+fn about_groups() -> Vec<Forgery> {
     vec![
         lie("half a group", Group, &["whole two"], true, |scene| {
             scene.lie("whole one", |claims, line| drop(claims.lines.remove(line)))
@@ -408,7 +411,7 @@ fn about_groups() -> Vec<Lie> {
 }
 
 /// Forgeries that present evidence from another ledger.
-fn about_the_ledger() -> Vec<Lie> {
+fn about_the_ledger() -> Vec<Forgery> {
     vec![lie("evidence of another ledger", Composition, &[], true, |scene| {
         let mut chunks = scene.honest();
         chunks[2].cluster = ClusterId::of_name("another");

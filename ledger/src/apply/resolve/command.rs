@@ -12,12 +12,12 @@ use crate::transaction::Command;
 use crate::view::{LedgerView, LiveOutput};
 
 use super::ResolveError;
-use super::holdings::PayablePositions;
+use super::holdings::SpendablePositions;
 
 /// Chooses the positions that a command consumes, at most `inputs_max` of them.
 pub(super) fn choose(
     view: &dyn LedgerView,
-    holdings: &mut PayablePositions,
+    holdings: &mut SpendablePositions,
     command: &Command,
     inputs_max: usize,
 ) -> Result<Vec<LiveOutput>, ResolveError> {
@@ -30,7 +30,7 @@ pub(super) fn choose(
 
 fn cover(
     view: &dyn LedgerView,
-    holdings: &mut PayablePositions,
+    holdings: &mut SpendablePositions,
     owner: (Party, AssetType),
     needed: Quantity,
     inputs_max: usize,

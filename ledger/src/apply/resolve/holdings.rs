@@ -13,11 +13,11 @@ use crate::identifier::{OutputId, Party};
 use crate::view::{LedgerView, LiveOutput, ViewFault};
 
 /// The number of positions that the first read fetches from the state. Most commands need one or two.
-const FIRST_READ: usize = 16;
+const INITIAL_READ_LIMIT: usize = 16;
 
 /// The positions above zero of every party that was affected by a command or a created output.
 #[derive(Default)]
-pub(super) struct PayablePositions {
+pub(super) struct SpendablePositions {
     by_owner: BTreeMap<(Party, AssetType), Holding>,
 }
 
@@ -28,20 +28,20 @@ struct Holding {
     live: BTreeMap<OutputId, LiveOutput>,
     /// Outputs that the batch has consumed at least once. Reading further must not bring them back.
     consumed: BTreeSet<OutputId>,
-    horizon: Horizon,
+    horizon: ReadProgress,
     positions_read: usize,
 }
 
 /// How far the state's positions have been read, in order of output identifier.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-enum Horizon {
+enum ReadProgress {
     #[default]
-    Nothing,
+    NotStarted,
     Through(OutputId),
-    Everything,
+    Complete,
 }
 
-impl PayablePositions {
+impl SpendablePositions {
     /// Adds a position that was created, or whose consumption was undone.
     pub(super) fn add(&mut self, output: LiveOutput) {
         if let Some(owner) = owner_of(&output) {
@@ -71,9 +71,9 @@ impl PayablePositions {
         loop {
             let next = holding.live.range((start, Bound::Unbounded)).next().map(|(_, output)| *output);
             match (holding.horizon, next) {
-                (Horizon::Everything, next) => return Ok(next),
-                (Horizon::Through(horizon), Some(next)) if next.id <= horizon => return Ok(Some(next)),
-                (Horizon::Through(_) | Horizon::Nothing, _) => holding.read_further(view, owner)?,
+                (ReadProgress::Complete, next) => return Ok(next),
+                (ReadProgress::Through(horizon), Some(next)) if next.id <= horizon => return Ok(Some(next)),
+                (ReadProgress::Through(_) | ReadProgress::NotStarted, _) => holding.read_further(view, owner)?,
             }
         }
     }
@@ -81,11 +81,11 @@ impl PayablePositions {
 
 impl Holding {
     fn read_further(&mut self, view: &dyn LedgerView, (owner, asset): &(Party, AssetType)) -> Result<(), ViewFault> {
-        let limit = self.positions_read.saturating_mul(2).max(FIRST_READ);
+        let limit = self.positions_read.saturating_mul(2).max(INITIAL_READ_LIMIT);
         let read = view.positions(owner, asset, limit)?;
         self.horizon = match read.last() {
-            Some(last) if read.len() >= limit => Horizon::Through(last.id),
-            Some(_) | None => Horizon::Everything,
+            Some(last) if read.len() >= limit => ReadProgress::Through(last.id),
+            Some(_) | None => ReadProgress::Complete,
         };
         self.positions_read = limit;
         let unspent = read.into_iter().filter(|output| !self.consumed.contains(&output.id));
@@ -159,7 +159,7 @@ mod tests {
         OwnerPositions(numbers.map(position).map(|output| (output.id, output)).collect())
     }
 
-    fn rest(holdings: &mut PayablePositions, view: &OwnerPositions, mut after: Option<OutputId>) -> Vec<u8> {
+    fn rest(holdings: &mut SpendablePositions, view: &OwnerPositions, mut after: Option<OutputId>) -> Vec<u8> {
         let mut found = Vec::new();
         while let Ok(Some(next)) = holdings.next_after(view, &owner(), after) {
             found.extend(next.id.as_bytes().first());
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn new_positions_are_merged_in_order_with_unread_stored_ones() {
         let view = state((0..100).map(|number| number * 2));
-        let mut holdings = PayablePositions::default();
+        let mut holdings = SpendablePositions::default();
         holdings.add(position(151));
         let first = holdings.next_after(&view, &owner(), None).ok().flatten().map(|output| output.id);
         assert_eq!(first, Some(position(0).id));
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn a_consumed_position_does_not_return_when_the_state_is_read_further() {
         let view = state(0..60);
-        let mut holdings = PayablePositions::default();
+        let mut holdings = SpendablePositions::default();
         (20..60).for_each(|number| holdings.remove(&position(number)));
         assert_eq!(rest(&mut holdings, &view, None), (0..20).collect::<Vec<_>>());
     }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn a_consumption_that_was_undone_is_found_whether_read_before_or_after() {
         let view = state(0..60);
-        let mut holdings = PayablePositions::default();
+        let mut holdings = SpendablePositions::default();
         for number in [3, 50] {
             holdings.remove(&position(number));
             holdings.add(position(number));
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn positions_that_exactly_fill_the_first_read_are_all_found() {
         let view = state(0..16);
-        let mut holdings = PayablePositions::default();
+        let mut holdings = SpendablePositions::default();
         assert_eq!(rest(&mut holdings, &view, None), (0..16).collect::<Vec<_>>());
     }
 }

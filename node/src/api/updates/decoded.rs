@@ -22,7 +22,7 @@ pub(super) const RECENT_BATCHES: u16 = 128;
 const RECENT_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The number of old batches read ahead for one subscriber. Each may be as large as a bundle, but without read-ahead
 /// the thread hand-offs would take longer than the disk.
-const READ_AHEAD: usize = 4;
+const READ_AHEAD_BATCHES: usize = 4;
 /// Changes are derived inline for bundles up to this size, because that is faster than moving to another thread.
 const INLINE_BYTES_MAX: usize = 2_048;
 /// Approximate size of an event in memory.
@@ -73,23 +73,23 @@ impl DecodedBatch {
     }
 }
 
-type Cell = Arc<OnceCell<Arc<DecodedBatch>>>;
+type BatchCell = Arc<OnceCell<Arc<DecodedBatch>>>;
 
 /// A cache of the newest batches that any subscriber has read.
 #[derive(Debug, Default)]
 pub(in crate::api) struct RecentUpdates {
-    batches: Mutex<BTreeMap<u64, Cell>>,
+    batches: Mutex<BTreeMap<u64, BatchCell>>,
 }
 
 impl RecentUpdates {
-    fn cell(&self, number: u64) -> Cell {
+    fn cell(&self, number: u64) -> BatchCell {
         Arc::clone(self.batches().entry(number).or_default())
     }
 
     /// Drops the oldest batches while there are too many or they take too much memory.
     fn evict_oldest(&self) {
         let mut batches = self.batches();
-        let size = |cell: &Cell| cell.get().map_or(0, |batch| batch.bytes());
+        let size = |cell: &BatchCell| cell.get().map_or(0, |batch| batch.bytes());
         let mut bytes: usize = batches.values().map(size).sum();
         while batches.len() > usize::from(RECENT_BATCHES) || (bytes > RECENT_BYTES_MAX && batches.len() > 1) {
             let Some((_, oldest)) = batches.pop_first() else { return };
@@ -97,7 +97,7 @@ impl RecentUpdates {
         }
     }
 
-    fn batches(&self) -> MutexGuard<'_, BTreeMap<u64, Cell>> {
+    fn batches(&self) -> MutexGuard<'_, BTreeMap<u64, BatchCell>> {
         self.batches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -134,7 +134,7 @@ impl Api {
         newest: u64,
     ) -> impl Stream<Item = Result<Arc<DecodedBatch>, Problem>> {
         let recent = (newest + 1).saturating_sub(u64::from(RECENT_BATCHES)).min(last + 1).max(first);
-        let old = stream::iter(first..recent).map(|number| self.decode(number)).buffered(READ_AHEAD);
+        let old = stream::iter(first..recent).map(|number| self.decode(number)).buffered(READ_AHEAD_BATCHES);
         old.chain(stream::iter(recent..=last).then(|number| self.cached(number)))
     }
 

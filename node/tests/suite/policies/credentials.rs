@@ -6,7 +6,7 @@ use ledger::policy::ReadCredential;
 use node::api::Reader;
 use node::api::updates::UpdateFilter;
 use proto::convert::Consistency::{self, AtLeast, Linearizable, Local};
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 use proto::problem::Retry;
 use tls::{Peer, Role};
 
@@ -35,7 +35,7 @@ async fn holdings(api: &Api, reader: &Reader, consistency: Consistency) -> Resul
 #[track_caller]
 fn assert_invalid<T: std::fmt::Debug>(result: Result<T, Problem>) {
     let problem = result.unwrap_err();
-    assert_eq!(PassRefusal::of(&problem), Some(PassRefusal::Invalid), "{problem}");
+    assert_eq!(CredentialRefusal::of(&problem), Some(CredentialRefusal::Invalid), "{problem}");
 }
 
 #[tokio::test]
@@ -58,7 +58,7 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
         assert_invalid(read);
         assert_invalid(reader(api, old).await);
         let ended = in_time(stream.recv()).await.unwrap().unwrap_err();
-        assert_eq!(PassRefusal::of(&ended), Some(PassRefusal::StreamEnded(update.head.batch + 1)));
+        assert_eq!(CredentialRefusal::of(&ended), Some(CredentialRefusal::StreamEnded(update.head.batch + 1)));
     }
 }
 
@@ -106,7 +106,7 @@ async fn an_isolated_follower_shows_only_old_state_and_sends_new_credentials_els
     let admitted = reader(api, old).await.unwrap();
     assert_eq!(holdings(api, &admitted, Local).await, Ok(1));
     let lagging = reader(api, new).await.unwrap_err();
-    assert_eq!((lagging.retry(), PassRefusal::of(&lagging)), (Retry::Elsewhere, None), "{lagging}");
+    assert_eq!((lagging.retry(), CredentialRefusal::of(&lagging)), (Retry::Elsewhere, None), "{lagging}");
 
     for node in others {
         cluster.spawn_node(node).await;

@@ -30,7 +30,7 @@ async fn an_issuer_keeps_its_asset_holdings_and_references_and_only_the_new_key_
     let mut payment = client.begin().await.unwrap();
     payment.spend(&holdings[0]).transfer(party(ALICE), party(BOB), usd, Quantity::new(5));
     for body in [payment.prepare().unwrap().body().clone(), issuance(&cluster, &[ALICE]).await] {
-        assert_eq!(submit(&cluster, old.sign(&body)).await, RETIRED);
+        assert_eq!(submit(&cluster, old.sign(&body)).await, RETIRED_KEY_REJECTION);
         let record = commit(&cluster, new.sign(&body)).await;
         assert_eq!(commit(&cluster, old.sign(&body)).await, record, "an id has one outcome");
     }
@@ -56,7 +56,7 @@ async fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
     let decisions = submit_groups(&cluster, groups.clone()).await.unwrap();
     assert_eq!(cluster.node(1).replica().gateway().metrics().bundles, 1);
     assert_eq!([0, 1, 3, 4].map(|index| committed(&decisions[index]).sequence.get()), [0, 1, 2, 2]);
-    assert_eq!(decisions[2], RETIRED);
+    assert_eq!(decisions[2], RETIRED_KEY_REJECTION);
     assert_eq!(submit_groups(&cluster, groups).await.unwrap(), decisions, "a retry has the same outcomes");
 }
 
@@ -114,7 +114,11 @@ async fn a_rejection_is_definite_only_if_the_rotated_party_is_the_sole_signer() 
         bodies.iter_mut().for_each(|body| body.atomic = group);
         let signed = |keys: &Keys| vec![bodies.iter().map(|body| keys.sign(body)).collect()];
         for decision in submit_groups(&cluster, signed(&old)).await.unwrap() {
-            if is_definite { assert_eq!(decision, RETIRED) } else { assert_forbidden(&decision, "current keys") }
+            if is_definite {
+                assert_eq!(decision, RETIRED_KEY_REJECTION)
+            } else {
+                assert_forbidden(&decision, "current keys")
+            }
         }
         for decision in submit_groups(&cluster, signed(&new)).await.unwrap() {
             committed(&decision);
@@ -155,9 +159,9 @@ async fn a_private_ledger_tells_an_unauthorised_sender_only_the_outcome_of_the_r
     }
     for retired in [&founding, &second, &third] {
         assert_forbidden(&submit(&cluster, retired.sign(&recorded)).await, "replaced");
-        assert_eq!(submit(&cluster, retired.sign(&absent)).await, RETIRED);
+        assert_eq!(submit(&cluster, retired.sign(&absent)).await, RETIRED_KEY_REJECTION);
     }
-    assert_eq!(submit(&cluster, first.sign(&absent)).await, RETIRED);
+    assert_eq!(submit(&cluster, first.sign(&absent)).await, RETIRED_KEY_REJECTION);
     for keys in [first, current] {
         assert_eq!(commit(&cluster, keys.sign(&recorded)).await, record);
     }

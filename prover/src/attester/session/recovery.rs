@@ -24,7 +24,7 @@ use super::{LedgerFollower, SessionEnd};
 use crate::attester::continuity::{self, Continuity};
 
 /// The first and the longest pause between attempts to reach a gap. An attempt may download a checkpoint.
-const GAP_RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
+const GAP_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(900));
 /// How long the archive may take to list its contents. Its own retries last many minutes, during which nothing is attested.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -206,7 +206,8 @@ impl LedgerFollower {
     /// Backs off from closing gaps, so that a gap that cannot be closed does not keep the prover from attesting new
     /// batches.
     pub(super) fn postpone_backfill(&mut self) {
-        let pause = self.recovery.gap_retry.map_or(GAP_RETRY.0, |(_, pause)| GAP_RETRY.1.min(2 * pause));
+        let pause =
+            self.recovery.gap_retry.map_or(GAP_RETRY_BACKOFF.0, |(_, pause)| GAP_RETRY_BACKOFF.1.min(2 * pause));
         self.recovery.gap_retry = Some((Instant::now() + pause, pause));
     }
 

@@ -10,7 +10,7 @@ use proto::convert::{ProofStatus, ProverStatus};
 use super::{LedgerFollower, SessionEnd, end_after_all_failed};
 
 /// Where the prover's chain of attestations continues.
-pub(super) struct Chain {
+pub(super) struct ChainPosition {
     /// The hash that the next attestation must carry as its predecessor.
     pub(super) last: Hash,
     /// The batch before the next attestation; `None` if the chain begins wherever the replay does.
@@ -23,13 +23,13 @@ pub(super) struct Chain {
     pub(super) backfill_until: Option<u64>,
 }
 
-impl Chain {
+impl ChainPosition {
     const NEW: Self =
         Self { last: Attestation::NONE, last_batch: None, after: None, rewind_to: None, backfill_until: None };
 }
 
 impl LedgerFollower {
-    pub(super) async fn chain(&mut self) -> Result<Chain, SessionEnd> {
+    pub(super) async fn chain(&mut self) -> Result<ChainPosition, SessionEnd> {
         let status = self.all.proof_status(Consistency::Linearizable).await;
         self.shared.update(|metrics| metrics.is_cut_off = status.is_err());
         let status = status.map_err(end_after_all_failed)?;
@@ -48,7 +48,7 @@ impl LedgerFollower {
         let chain = match (own.last, self.options.succeeds) {
             (Some(last), _) => {
                 self.load_own_verdicts(own).await?;
-                Chain { last, rewind_to: self.missing_checkpoint()?, ..self.chain_after(own).await }
+                ChainPosition { last, rewind_to: self.missing_checkpoint()?, ..self.chain_after(own).await }
             }
             (None, Some(predecessor)) => self.successor_chain(&status, &predecessor).await?,
             (None, None) => self.new_chain(&status).await?,
@@ -60,19 +60,26 @@ impl LedgerFollower {
         self.recovery.chain_end = chain.last_batch.unwrap_or(0);
         if let Some(gap) = self.next_backfill().await? {
             let before = Some(gap.start() - 1);
-            return Ok(Chain { last_batch: before, rewind_to: before, backfill_until: Some(*gap.end()), ..Chain::NEW });
+            return Ok(ChainPosition {
+                last_batch: before,
+                rewind_to: before,
+                backfill_until: Some(*gap.end()),
+                ..ChainPosition::NEW
+            });
         }
         Ok(match self.recovery.skip_to {
-            skip_to if skip_to > chain.last_batch => Chain { last: chain.last, last_batch: skip_to, ..Chain::NEW },
+            skip_to if skip_to > chain.last_batch => {
+                ChainPosition { last: chain.last, last_batch: skip_to, ..ChainPosition::NEW }
+            }
             _ => chain,
         })
     }
 
-    async fn chain_after(&self, owner: &ProverStatus) -> Chain {
+    async fn chain_after(&self, owner: &ProverStatus) -> ChainPosition {
         let found = self.all.attestations_of(owner.last_batch).await.unwrap_or_default();
         let last = found.into_iter().map(|found| found.attestation).find(|it| Some(it.hash()) == owner.last);
         let after = last.filter(|it| it.findings.verdict.is_proved()).map(|it| it.findings.statement.after);
-        Chain { last_batch: Some(owner.last_batch), after, ..Chain::NEW }
+        ChainPosition { last_batch: Some(owner.last_batch), after, ..ChainPosition::NEW }
     }
 
     /// Finds the batches that this key failed to prove, including those from before a restart.
@@ -99,7 +106,11 @@ impl LedgerFollower {
         Ok((self.checkpoint_up_to(batch)? < batch && self.can_replay_to(batch)?).then_some(batch))
     }
 
-    async fn successor_chain(&mut self, status: &ProofStatus, predecessor: &Party) -> Result<Chain, SessionEnd> {
+    async fn successor_chain(
+        &mut self,
+        status: &ProofStatus,
+        predecessor: &Party,
+    ) -> Result<ChainPosition, SessionEnd> {
         let configured = status.prover(predecessor);
         if configured.is_some_and(|it| it.last.is_none()) {
             return self.new_chain(status).await;
@@ -118,7 +129,7 @@ impl LedgerFollower {
         let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
             return match (configured, end) {
                 (Some(configured), _) => Ok(self.chain_after(configured).await),
-                (None, Some(_)) => Ok(Chain { last_batch: end, ..Chain::NEW }),
+                (None, Some(_)) => Ok(ChainPosition { last_batch: end, ..ChainPosition::NEW }),
                 (None, None) => Err(SessionEnd::Retry(format!(
                     "the predecessor's key {predecessor} is not configured and has no retained attestations. Check \
                      --succeeds, or start without it"
@@ -132,14 +143,14 @@ impl LedgerFollower {
             return Err(SessionEnd::Blocked(format!("{why}. To leave the batch unproved, restart without --succeeds")));
         }
         tracing::warn!(batch = gap, "resuming before a batch that an earlier key did not prove");
-        Ok(Chain { last_batch: Some(last_batch), ..Chain::NEW })
+        Ok(ChainPosition { last_batch: Some(last_batch), ..ChainPosition::NEW })
     }
 
     /// Chooses the start for a key without a predecessor: the newest checkpoint that skips no unproved batch.
-    async fn new_chain(&mut self, status: &ProofStatus) -> Result<Chain, SessionEnd> {
+    async fn new_chain(&mut self, status: &ProofStatus) -> Result<ChainPosition, SessionEnd> {
         let newest = self.checkpoint_up_to(u64::MAX)?;
         if self.first_start_batch.is_some() || newest == 0 || status.attestations == 0 {
-            return Ok(Chain::NEW);
+            return Ok(ChainPosition::NEW);
         }
         self.verdicts.update(&self.all).await?;
         let mut gaps = self.verdicts.gaps(None, status.required);
@@ -158,11 +169,11 @@ impl LedgerFollower {
                     self.recovery.skip_to = Some(before);
                 }
                 tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
-                return Ok(Chain { rewind_to: Some(before), ..Chain::NEW });
+                return Ok(ChainPosition { rewind_to: Some(before), ..ChainPosition::NEW });
             }
             tracing::error!(why = self.unreachable_gap(gap), "ALARM: this key starts after an unproved batch");
         }
-        Ok(Chain::NEW)
+        Ok(ChainPosition::NEW)
     }
 
     /// Whether the ledger retains every batch after the checkpoint from which a replay would reach this batch.

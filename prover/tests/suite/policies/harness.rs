@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use checker::collect::{self, Line, Testimony};
+use checker::collect::{self, BatchClaims, TransactionClaims};
 use checker::state::Snapshot;
 use checker::{Chunk, Replay, Verdict};
 use ledger::apply::{BatchEffects, PolicyTable};
@@ -148,7 +148,7 @@ impl ProvedLedger {
     }
 
     fn prove(&mut self, record: &BatchRecord) -> Vec<Chunk> {
-        let chunks = collect::chunks_of(&Testimony::of_record(record).unwrap(), &self.replay, self.chunk_size);
+        let chunks = collect::chunks_of(&BatchClaims::of_record(record).unwrap(), &self.replay, self.chunk_size);
         assert_eq!(borsh::from_slice::<Vec<Chunk>>(&canonical_bytes(&chunks)).unwrap(), chunks);
         let report = with_prover(|prover| prover.judge_batch(&Vec::from_iter(&chunks), &mut self.replay));
         assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
@@ -171,12 +171,18 @@ impl ProvedLedger {
         let line = |received: &ReceivedTransaction| {
             let (sequence, outcome) = (frontier.next, RecordedOutcome::Committed { chosen: Vec::new() });
             let record = OutcomeRecord { sequence, transaction: received.id(), stamp: sequence, log_time, outcome };
-            Line { record, received: received.clone(), responded: None, created_at: Vec::new(), chosen: Vec::new() }
+            TransactionClaims {
+                record,
+                received: received.clone(),
+                responded: None,
+                created_at: Vec::new(),
+                chosen: Vec::new(),
+            }
         };
         let head =
             Head { batch: frontier.batch + 1, epoch: frontier.epoch, log_time, ..*self.ledger.commitments.head() };
         let testimony =
-            Testimony { head, lines: transactions.iter().map(line).collect(), groups: Vec::new(), change: None };
+            BatchClaims { head, lines: transactions.iter().map(line).collect(), groups: Vec::new(), change: None };
         forger::chunks(&testimony, &self.replay, self.chunk_size)
     }
 

@@ -26,9 +26,9 @@ use crate::support::key;
 const KEYS: [usize; 6] = [0, 1, 10, 11, 12, 100];
 
 /// Writes authorisations and changes, most of which are valid.
-struct PolicyWriter(TestRunner);
+struct PolicyGenerator(TestRunner);
 
-impl PolicyWriter {
+impl PolicyGenerator {
     fn draw<S: Strategy>(&mut self, strategy: S) -> S::Value {
         strategy.new_tree(&mut self.0).unwrap().current()
     }
@@ -92,7 +92,7 @@ impl PolicyWriter {
 
 #[test]
 fn random_histories_with_policies_are_proved() {
-    let (mut writer, mut reached) = (PolicyWriter(TestRunner::deterministic()), BTreeSet::new());
+    let (mut writer, mut reached) = (PolicyGenerator(TestRunner::deterministic()), BTreeSet::new());
     for _ in 0..cases(40).cases {
         let mut ledger = ProvedLedger::new();
         ledger.chunk_size = writer.draw(1_usize..30);
@@ -127,7 +127,7 @@ fn random_histories_with_policies_are_proved() {
 
 #[test]
 fn the_replay_and_the_solver_each_refute_exactly_what_the_ledger_refuses() {
-    let (mut writer, mut reached) = (PolicyWriter(TestRunner::deterministic()), HashSet::new());
+    let (mut writer, mut reached) = (PolicyGenerator(TestRunner::deterministic()), HashSet::new());
     for _ in 0..cases(10).cases {
         let mut ledger = ProvedLedger::new();
         for _ in 0..40 {

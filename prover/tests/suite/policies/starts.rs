@@ -1,9 +1,9 @@
 //! The ways in which a replay can start, and the encodings from before protocol 11.
 
-use checker::checkpoint::{self, MemoryCopy};
+use checker::checkpoint::{self, InMemoryCheckpoint};
 use checker::policies::ReplayedPolicies;
 use checker::state::{Snapshot, SnapshotFault};
-use checker::{Chunk, Finding, Replay, ReplayCopy};
+use checker::{Chunk, Finding, Replay, ReplayCheckpoint};
 use ledger::entry::ConfigurationChange;
 use ledger::identifier::canonical_bytes;
 use ledger::protocol::Protocol;
@@ -42,8 +42,8 @@ fn evidence_and_checkpoints_keep_their_encoding_until_policies_are_activated() {
 fn checkpoints_and_partial_snapshots_carry_policies() {
     let (mut ledger, mut bytes) = (rotated(), Vec::new());
     checkpoint::write(&ledger.replay, &mut bytes).unwrap();
-    assert_eq!(MemoryCopy::from_bytes(&bytes).unwrap().to_bytes(), bytes);
-    let checkpoint = ReplayCopy::from_bytes(&bytes).unwrap().replay(identity().cluster, 1).unwrap();
+    assert_eq!(InMemoryCheckpoint::from_bytes(&bytes).unwrap().to_bytes(), bytes);
+    let checkpoint = ReplayCheckpoint::from_bytes(&bytes).unwrap().replay(identity().cluster, 1).unwrap();
     let partial = Snapshot { whole: false, ..ledger.replay.snapshot().unwrap() };
     let stale = ledger.forced(&[ledger.spend(0, None, &[])]).remove(0);
     let valid = ledger.commit(&[ledger.spend(0, ledger.id(0), &[12]), ledger.spend(1, None, &[])]).remove(0);

@@ -25,7 +25,7 @@ pub struct MachineDisk(Arc<Mutex<Option<Arc<ToySnapshot>>>>);
 
 /// A test state machine backed by a [`MachineDisk`]. Each restart of a node opens a new instance.
 #[derive(Debug)]
-pub struct Toy {
+pub struct ToyMachine {
     disk: MachineDisk,
     content: Mutex<ToyContent>,
     restored: Mutex<u64>,
@@ -40,16 +40,16 @@ pub enum FailingOperation {
     #[default]
     Nothing,
     /// Starting to receive a snapshot.
-    Begin,
+    BeginRestore,
     /// Writing a piece of a received snapshot.
-    Piece,
+    WritePiece,
 }
 
-impl Toy {
+impl ToyMachine {
     pub fn open(disk: &MachineDisk) -> Arc<Self> {
         let saved = disk.0.lock().unwrap().clone();
         let content = saved.map(|snapshot| snapshot.content()).unwrap_or_default();
-        Arc::new(Toy {
+        Arc::new(ToyMachine {
             disk: disk.clone(),
             content: Mutex::new(content),
             restored: Mutex::new(0),
@@ -90,7 +90,7 @@ impl Toy {
     }
 }
 
-impl Machine for Toy {
+impl Machine for ToyMachine {
     fn applied(&self) -> Result<Option<Applied>, MachineFault> {
         Ok(self.content.lock().unwrap().applied.clone())
     }
@@ -141,7 +141,7 @@ impl Machine for Toy {
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
         let broken = *self.broken.lock().unwrap();
-        if broken == FailingOperation::Begin {
+        if broken == FailingOperation::BeginRestore {
             return Err(StorageFault::Stopped.into());
         }
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), Vec::new())).collect();
@@ -227,7 +227,7 @@ struct ToySink {
 
 impl SnapshotSink for ToySink {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        if self.broken == FailingOperation::Piece {
+        if self.broken == FailingOperation::WritePiece {
             return Err(StorageFault::Stopped);
         }
         let content = self.files.get_mut(file).unwrap();

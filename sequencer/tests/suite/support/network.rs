@@ -16,12 +16,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The simulated network, which tracks the nodes by address and the links that are cut.
 #[derive(Debug, Default)]
-pub struct Hub {
-    state: Mutex<HubState>,
+pub struct ToyNetwork {
+    state: Mutex<NetworkState>,
 }
 
 #[derive(Debug, Default)]
-struct HubState {
+struct NetworkState {
     nodes: BTreeMap<Address, (TaskGroup, Sequencer)>,
     cut: BTreeSet<(Address, Address)>,
     calls: BTreeMap<Method, u64>,
@@ -30,7 +30,7 @@ struct HubState {
     streamed: u64,
 }
 
-impl Hub {
+impl ToyNetwork {
     pub fn join(&self, address: Address, group: TaskGroup, node: Sequencer) {
         self.state.lock().unwrap().nodes.insert(address, (group, node));
     }
@@ -77,7 +77,7 @@ impl Hub {
 /// One node's transport over the simulated network.
 #[derive(Debug, Clone)]
 pub struct ToyTransport {
-    pub hub: Arc<Hub>,
+    pub hub: Arc<ToyNetwork>,
     pub me: Address,
 }
 

@@ -30,9 +30,9 @@ pub fn pause(time: Duration) {
 /// Runs each job in its own thread. The caller waits until the job ends, as with [`Inline`], or pauses. So only one
 /// thread runs at a time, and the order of events is reproducible.
 #[derive(Debug)]
-pub struct Threads;
+pub struct ThreadPerJob;
 
-impl Compute for Threads {
+impl Compute for ThreadPerJob {
     fn execute(&self, job: Box<dyn FnOnce() + Send>) {
         let (pauses, paused) = channel();
         drop(thread::spawn(move || {

@@ -6,7 +6,7 @@ use ledger::certificate::ValidatorSet;
 use seams::Address;
 use tokio::time::Instant;
 
-use super::{Excluded, Instance, InstanceState, MEASURE_INTERVAL, Roster};
+use super::{Exclusions, Instance, InstanceState, MEASURE_INTERVAL, Roster};
 
 impl Roster {
     pub(in crate::pool) fn mark_outdated(&mut self, instance: &Instance, now: Instant) {
@@ -39,7 +39,7 @@ impl Roster {
     /// The addresses of the usable instances that are outdated.
     pub(in crate::pool) fn outdated(&self, set: &ValidatorSet) -> Vec<Address> {
         let nobody =
-            Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated: false };
+            Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated: false };
         let outdated = self.usable(set, &nobody).filter(|(_, member)| member.is_outdated());
         outdated.map(|(instance, _)| instance.address.clone()).collect()
     }
@@ -47,7 +47,8 @@ impl Roster {
     /// Whether the required certificates can be obtained only with outdated instances.
     pub(in crate::pool) fn needs_outdated(&self, set: &ValidatorSet) -> bool {
         let suffice = |outdated| {
-            let excluded = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated };
+            let excluded =
+                Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated };
             let found = self.usable_validators(set, &excluded) + usize::from(set.keys.contains(&self.local));
             found >= usize::from(set.required.max(1))
         };

@@ -7,7 +7,7 @@ use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use tokio::time::Instant;
 
-use super::{Excluded, Instance, InstanceHealth, InstanceState, Lease, MEASURE_INTERVAL, Roster};
+use super::{Exclusions, Instance, InstanceHealth, InstanceState, Lease, MEASURE_INTERVAL, Roster};
 use crate::pool::{CertificateSupply, PoolOptions};
 
 /// The longest wait for the next probe of a failed validator while no bundle can be certified.
@@ -28,7 +28,7 @@ impl Roster {
     }
 
     /// The number of different keys among the usable instances.
-    pub(in crate::pool) fn usable_validators(&self, set: &ValidatorSet, excluded: &Excluded<'_>) -> usize {
+    pub(in crate::pool) fn usable_validators(&self, set: &ValidatorSet, excluded: &Exclusions<'_>) -> usize {
         self.usable(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
     }
 
@@ -80,7 +80,7 @@ impl Roster {
             return Vec::new();
         }
         let standbys = supply == CertificateSupply::Sufficient;
-        let excluded = Excluded { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys, outdated: false };
+        let excluded = Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys, outdated: false };
         let mut due: Vec<Instance> = self.usable(set, &excluded).map(|(instance, _)| instance.clone()).collect();
         due.retain(|instance| self.members.get_mut(instance).is_some_and(|member| member.take_idle_check(now)));
         due

@@ -6,27 +6,27 @@
 
 use std::time::Duration;
 
-use desk_engine::{KeptAction, KeptChange, KeptRequest, KeptState};
+use desk_engine::{QueuedAction, QueuedChange, QueuedRequest, QueuedState};
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
 use ledger::setting::Setting;
 use state::LedgerState;
 use tokio::time::sleep;
 
-use super::shared_keys::{Route, Twins, token};
-use super::users::{AUTHORS, RETRY_PAUSE};
+use super::shared_keys::{Route, SharedKeyDesks, token};
+use super::users::{AUTHOR_TOKENS, RETRY_PAUSE};
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::Trader;
 
 /// The reference retention period. It is long enough for a scenario to act after history is pruned but before
 /// references are.
-const KEEP_REFERENCES_MS: u64 = 4 * KEEP_HISTORY_MS_MIN;
+const REFERENCE_RETENTION_MS: u64 = 4 * KEEP_HISTORY_MS_MIN;
 /// The routes by which a hold can reach a desk. `None` stands for an explicit hold request.
 const HOLD_ROUTES: [Option<Route>; 4] =
     [Some(Route::Queued), Some(Route::QueuedFile), Some(Route::ImmediateFile), None];
 
-impl Twins {
+impl SharedKeyDesks {
     /// The second desk accepts a release during an outage and stops. The first desk then gets the same hold again.
-    pub(super) async fn repeat_hold_after_outage(&self, payment: &KeptRequest) {
+    pub(super) async fn repeat_hold_after_outage(&self, payment: &QueuedRequest) {
         let route = self.one_of(&HOLD_ROUTES);
         if route != Some(Route::Queued) {
             self.queue(0, payment).await;
@@ -37,7 +37,7 @@ impl Twins {
 
         let cluster = self.venue.present(|era| era.cluster.clone());
         cluster.nodes().into_iter().for_each(|node| _ = cluster.crash(node));
-        self.change(1, AUTHORS[0], payment, KeptChange::Release).await;
+        self.change(1, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
         self.desks[1].crash();
         for node in cluster.nodes() {
             cluster.start(node).await;
@@ -58,14 +58,15 @@ impl Twins {
 
     /// The first desk offers a sale and crashes. The second desk receives the same sale on hold, and then again without
     /// the hold.
-    pub(super) async fn hold_offered_sale(&self, payment: &KeptRequest) {
+    pub(super) async fn hold_offered_sale(&self, payment: &QueuedRequest) {
         let mut assets = [payment.clone(), self.new_payment().await];
         // the symbol that sorts last is the cash
         assets.sort_by(|left, right| left.reference.cmp(&right.reference));
         let [security, cash] = assets;
-        let sale = &KeptRequest { action: KeptAction::Trade, receive: Some(cash.deliver.clone()), ..security.clone() };
-        let purchase = &KeptRequest {
-            action: KeptAction::Trade,
+        let sale =
+            &QueuedRequest { action: QueuedAction::Trade, receive: Some(cash.deliver.clone()), ..security.clone() };
+        let purchase = &QueuedRequest {
+            action: QueuedAction::Trade,
             party: "bob".to_owned(),
             counterparty: Some("alice".to_owned()),
             receive: Some(security.deliver),
@@ -73,7 +74,7 @@ impl Twins {
         };
         self.fund(Trader::Alice, &sale.reference, 100).await;
         self.fund(Trader::Bob, &purchase.reference, 100).await;
-        while self.send(0, Route::Queued, sale).await.is_none_or(|view| view.state != KeptState::Unmatched) {
+        while self.send(0, Route::Queued, sale).await.is_none_or(|view| view.state != QueuedState::Unmatched) {
             sleep(RETRY_PAUSE).await;
         }
         self.desks[0].crash();
@@ -82,13 +83,14 @@ impl Twins {
 
         let buyer = DeskHost::new(&self.world, &self.venue, "twin-buyer", &[Trader::Bob]);
         buyer.start().await;
-        let buy = |purchase| buyer.ask(|engine| async move { engine.day().keep(&token(AUTHORS[0]), purchase).await });
+        let buy =
+            |purchase| buyer.ask(|engine| async move { engine.day().keep(&token(AUTHOR_TOKENS[0]), purchase).await });
         while !matches!(buy(purchase.clone()).await, Some(Ok(_))) {
             sleep(RETRY_PAUSE).await;
         }
         self.expect_unsettled(purchase, "after a hold on another desk's offer").await;
         self.world.tally("a hold binds a sale that another desk has offered");
-        self.change(1, AUTHORS[0], sale, KeptChange::Release).await;
+        self.change(1, AUTHOR_TOKENS[0], sale, QueuedChange::Release).await;
         self.expect_settled(&purchase.reference, "after its stop was lifted").await;
         buyer.crash();
         self.restart(0, |_crash| {}).await;
@@ -96,8 +98,8 @@ impl Twins {
 
     /// The ledger prunes the first markers of a payment, and the second desk starts without a journal. One of the desks
     /// then holds or cancels the payment.
-    pub(super) async fn prune_markers(&self, payment: &KeptRequest) {
-        let (history_ms, references_ms) = (Some(KEEP_HISTORY_MS_MIN), Some(KEEP_REFERENCES_MS));
+    pub(super) async fn prune_markers(&self, payment: &QueuedRequest) {
+        let (history_ms, references_ms) = (Some(KEEP_HISTORY_MS_MIN), Some(REFERENCE_RETENTION_MS));
         let is_set = |state: &LedgerState| {
             (state.configuration().keep_history_ms, state.keep_references_ms()) == (history_ms, references_ms)
         };
@@ -111,8 +113,13 @@ impl Twins {
         let is_cancelled = self.dice.chance(250);
         for _ in 0..self.dice.between(1..=3) {
             self.hold(0, None, payment).await;
-            self.change(0, AUTHORS[0], payment, if is_cancelled { KeptChange::Cancel } else { KeptChange::Release })
-                .await;
+            self.change(
+                0,
+                AUTHOR_TOKENS[0],
+                payment,
+                if is_cancelled { QueuedChange::Cancel } else { QueuedChange::Release },
+            )
+            .await;
             if is_cancelled {
                 break;
             }
@@ -126,8 +133,8 @@ impl Twins {
             self.restart(1, DeskHost::lose_disk).await;
             self.hold(1, Some(Route::Queued), payment).await;
         } else {
-            let stop = if is_cancelled { KeptChange::Cancel } else { KeptChange::Hold };
-            while self.change(0, AUTHORS[0], payment, stop.clone()).await.is_none_or(|view| view.local_only) {
+            let stop = if is_cancelled { QueuedChange::Cancel } else { QueuedChange::Hold };
+            while self.change(0, AUTHOR_TOKENS[0], payment, stop.clone()).await.is_none_or(|view| view.local_only) {
                 sleep(RETRY_PAUSE).await;
             }
             if self.dice.chance(500) {
@@ -146,7 +153,7 @@ impl Twins {
     }
 
     /// Keeps log time moving until every replica has pruned all that has committed so far.
-    async fn until_pruned(&self, payment: &KeptRequest, first_batch: fn(&LedgerState) -> u64) {
+    async fn until_pruned(&self, payment: &QueuedRequest, first_batch: fn(&LedgerState) -> u64) {
         let (batch, cluster) = (self.venue.now().batch, self.venue.present(|era| era.cluster.clone()));
         while cluster.replicas().iter().any(|(_, replica)| first_batch(replica.state()) <= batch) {
             sleep(Duration::from_secs(2)).await;
@@ -155,12 +162,12 @@ impl Twins {
     }
 
     /// Repeats a hold until the desk confirms that it has shared the hold through the ledger.
-    async fn hold(&self, desk: usize, route: Option<Route>, payment: &KeptRequest) {
+    async fn hold(&self, desk: usize, route: Option<Route>, payment: &QueuedRequest) {
         loop {
             let view = match route {
-                None => self.change(desk, AUTHORS[0], payment, KeptChange::Hold).await,
+                None => self.change(desk, AUTHOR_TOKENS[0], payment, QueuedChange::Hold).await,
                 Some(route @ (Route::Queued | Route::Immediate)) => {
-                    self.send(desk, route, &KeptRequest { hold: true, ..payment.clone() }).await
+                    self.send(desk, route, &QueuedRequest { hold: true, ..payment.clone() }).await
                 }
                 Some(route @ (Route::QueuedFile | Route::ImmediateFile)) => {
                     match self.report_of_row(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
@@ -171,15 +178,15 @@ impl Twins {
                     }
                 }
             };
-            if view.is_some_and(|view| view.state == KeptState::OnHold && !view.local_only) {
+            if view.is_some_and(|view| view.state == QueuedState::OnHold && !view.local_only) {
                 return;
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn release_and_expect_settled(&self, desk: usize, payment: &KeptRequest) {
-        self.change(desk, AUTHORS[0], payment, KeptChange::Release).await;
+    async fn release_and_expect_settled(&self, desk: usize, payment: &QueuedRequest) {
+        self.change(desk, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
         self.expect_settled(&payment.reference, "after its stop was lifted").await;
     }
 }

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use desk_engine::{KeptAction, KeptState};
+use desk_engine::{QueuedAction, QueuedState};
 use ledger::{EventKind, Limits, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use state::BatchRecord;
 
-use super::requests::{CalendarDay, DayStep, KeptVersion, Written, number_of};
+use super::requests::{CalendarDay, DayStep, InstructionSpec, QueuedVersion, number_of};
 use super::transfers::{self, Transfer};
 use crate::check::Property;
 use crate::sim::desks::books::is_marker;
@@ -22,21 +22,21 @@ use crate::sim::observations::Observations;
 use crate::sim::world::Simulation;
 
 /// How long after midnight a transaction that was sent before it may commit, if nothing fails.
-const IN_FLIGHT: Duration = Duration::from_secs(3);
+const IN_FLIGHT_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The possible versions of an instruction. `None` means that the instruction was not queued.
-pub(super) type Versions = Vec<Option<KeptVersion>>;
+pub(super) type PossibleVersions = Vec<Option<QueuedVersion>>;
 
 /// The model's record of one instruction.
 #[derive(Debug)]
-pub(super) struct Dossier {
+pub(super) struct TrackedInstruction {
     /// The instruction as it was first submitted.
-    pub(super) first: Written,
+    pub(super) first: InstructionSpec,
     pub(super) desk: DeskHost,
-    pub(super) possible: Versions,
+    pub(super) possible: PossibleVersions,
     pub(super) settled_in: Option<TransactionId>,
     /// The state that the desk last reported for the instruction.
-    pub(super) shown: Option<KeptState>,
+    pub(super) shown: Option<QueuedState>,
     /// The number of the matching instruction that the desk last reported.
     pub(super) shown_partner: Option<usize>,
     /// The only trade instruction that this instruction may match.
@@ -50,8 +50,8 @@ pub(super) struct Dossier {
     pub(super) has_interrupted_change: bool,
 }
 
-impl Dossier {
-    pub(super) fn versions(&self) -> impl Iterator<Item = &KeptVersion> {
+impl TrackedInstruction {
+    pub(super) fn versions(&self) -> impl Iterator<Item = &QueuedVersion> {
         self.possible.iter().flatten()
     }
 
@@ -71,7 +71,7 @@ pub(super) struct DayModel {
     log_time: LogTime,
     /// Whether the ledger prunes its history. If so, a desk may miss the outcome of an instruction and put it on hold.
     pub(super) may_have_gaps: bool,
-    pub(super) dossiers: Vec<Dossier>,
+    pub(super) dossiers: Vec<TrackedInstruction>,
     pub(super) transfers: Vec<Transfer>,
     /// The seller's instruction of each offer.
     offers: BTreeMap<TermsId, usize>,
@@ -112,16 +112,16 @@ impl DayModel {
     /// Returns the earliest and the latest day that a desk may report as today. A desk never passes midnight before the
     /// ledger does, and without faults it follows soon afterwards.
     pub(super) fn today(&self) -> [CalendarDay; 2] {
-        let must_know = self.world.now() > self.midnight + IN_FLIGHT && self.world.faults() == 0;
+        let must_know = self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX && self.world.faults() == 0;
         [must_know, self.log_time >= self.second_day]
             .map(|is_past| if is_past { CalendarDay::Second } else { CalendarDay::First })
     }
 
     /// Adds an instruction to the model and returns its number.
-    pub(super) fn add(&mut self, first: Written, desk: DeskHost) -> usize {
+    pub(super) fn add(&mut self, first: InstructionSpec, desk: DeskHost) -> usize {
         let (settled_in, shown, shown_partner, partner, yields_to) = Default::default();
         let (possible, is_in_circle) = (vec![None], false);
-        let dossier = Dossier {
+        let dossier = TrackedInstruction {
             first,
             desk,
             possible,
@@ -139,11 +139,11 @@ impl DayModel {
 
     /// Records that a step may take effect from now on. Returns the instruction's possible versions before and after
     /// the step.
-    pub(super) fn begin(&mut self, number: usize, step: DayStep, token: &'static str) -> [Versions; 2] {
+    pub(super) fn begin(&mut self, number: usize, step: DayStep, token: &'static str) -> [PossibleVersions; 2] {
         let dossier = &mut self.dossiers[number];
         let before = dossier.possible.clone();
-        let after: Versions =
-            before.iter().map(|it| KeptVersion::after(it.as_ref(), step, token)).filter(Option::is_some).collect();
+        let after: PossibleVersions =
+            before.iter().map(|it| QueuedVersion::after(it.as_ref(), step, token)).filter(Option::is_some).collect();
         for version in after.iter().filter(|_| dossier.settled_in.is_none()) {
             if !dossier.possible.contains(version) {
                 dossier.possible.push(version.clone());
@@ -153,10 +153,10 @@ impl DayModel {
     }
 
     /// Retains only the versions that are consistent with a response. Reports a violation if there are none.
-    pub(super) fn narrow(&mut self, number: usize, is_allowed: impl Fn(&Option<KeptVersion>) -> bool, answer: &str) {
-        let Dossier { possible, settled_in, .. } = &self.dossiers[number];
-        let allowed: Versions = possible.iter().filter(|it| is_allowed(it)).cloned().collect();
-        self.check(Property::TrueAnswers, !allowed.is_empty(), || {
+    pub(super) fn narrow(&mut self, number: usize, is_allowed: impl Fn(&Option<QueuedVersion>) -> bool, answer: &str) {
+        let TrackedInstruction { possible, settled_in, .. } = &self.dossiers[number];
+        let allowed: PossibleVersions = possible.iter().filter(|it| is_allowed(it)).cloned().collect();
+        self.check(Property::CorrectResponses, !allowed.is_empty(), || {
             format!("instruction {number} {answer}, but it is one of {possible:?}, and has settled in {settled_in:?}")
         });
         if !allowed.is_empty() {
@@ -198,7 +198,7 @@ impl DayModel {
         for changes in [&mut legs, &mut moved] {
             changes.retain(|(party, _), _| *party != Trader::Bank.party());
         }
-        self.check(Property::AsWritten, legs == moved, || {
+        self.check(Property::AsInstructed, legs == moved, || {
             format!("the net changes of transaction {} differ from its legs: {moved:?}, {legs:?}", first.transaction)
         });
     }
@@ -207,21 +207,23 @@ impl DayModel {
         let seller = event.terms.and_then(|terms| self.offers.get(&terms).copied());
         let numbers = Vec::from_iter(named(event).chain(seller).collect::<BTreeSet<usize>>());
         let changes = transfers::of_legs(&event.legs);
-        let allowed: Vec<Vec<KeptVersion>> =
+        let allowed: Vec<Vec<QueuedVersion>> =
             numbers.iter().map(|number| self.check_may_settle(*number, event)).collect();
-        let mut fitting: Vec<Versions> = vec![Vec::new(); numbers.len()];
+        let mut fitting: Vec<PossibleVersions> = vec![Vec::new(); numbers.len()];
         match allowed.as_slice() {
             [] => {
                 let is_funding = event.legs.iter().all(|leg| leg.payer == Trader::Bank.party());
-                return self.check(Property::AsWritten, is_funding, || format!("nobody has asked for {event:?}"));
+                return self.check(Property::AsInstructed, is_funding, || format!("nobody has asked for {event:?}"));
             }
             [versions] => {
                 let fits =
-                    |it: &&KeptVersion| it.written.action != KeptAction::Trade && it.written.changes() == changes;
+                    |it: &&QueuedVersion| it.written.action != QueuedAction::Trade && it.written.changes() == changes;
                 fitting[0].extend(versions.iter().filter(fits).cloned().map(Some));
             }
             [ones, others] => {
-                let fits = |buyer: &Written, seller: &Written| buyer.buys(seller) && seller.changes() == changes;
+                let fits = |buyer: &InstructionSpec, seller: &InstructionSpec| {
+                    buyer.buys(seller) && seller.changes() == changes
+                };
                 for (one, other) in ones.iter().flat_map(|one| others.iter().map(move |other| (one, other))) {
                     if fits(&one.written, &other.written) || fits(&other.written, &one.written) {
                         fitting[0].push(Some(one.clone()));
@@ -233,7 +235,7 @@ impl DayModel {
             _ => {}
         }
         let is_as_written = allowed.iter().any(Vec::is_empty) || fitting.iter().all(|versions| !versions.is_empty());
-        self.check(Property::AsWritten, is_as_written, || {
+        self.check(Property::AsInstructed, is_as_written, || {
             format!("instructions {numbers:?} settle other than they are written: {:?}, {allowed:?}", event.legs)
         });
         for (number, versions) in numbers.into_iter().zip(fitting) {
@@ -246,33 +248,34 @@ impl DayModel {
     }
 
     /// Returns the versions of an instruction that may settle now.
-    fn check_may_settle(&self, number: usize, event: &SettlementEvent) -> Vec<KeptVersion> {
+    fn check_may_settle(&self, number: usize, event: &SettlementEvent) -> Vec<QueuedVersion> {
         let (dossier, [_, today]) = (&self.dossiers[number], self.today());
-        self.check(Property::Once, dossier.settled_in.is_none(), || {
+        self.check(Property::AtMostOnce, dossier.settled_in.is_none(), || {
             format!("instruction {number} settles in {:?}, and again in {}", dossier.settled_in, event.transaction)
         });
-        let has_ended = matches!(dossier.shown, Some(KeptState::Cancelled | KeptState::Expired));
-        self.check(Property::TrueAnswers, !has_ended, || {
+        let has_ended = matches!(dossier.shown, Some(QueuedState::Cancelled | QueuedState::Expired));
+        self.check(Property::CorrectResponses, !has_ended, || {
             format!("instruction {number} settles after {:?}", dossier.shown)
         });
-        let allowed: Vec<KeptVersion> = dossier.versions().filter(|it| it.obstacle(today).is_none()).cloned().collect();
-        self.check(Property::AsWritten, !allowed.is_empty(), || {
+        let allowed: Vec<QueuedVersion> =
+            dossier.versions().filter(|it| it.obstacle(today).is_none()).cloned().collect();
+        self.check(Property::AsInstructed, !allowed.is_empty(), || {
             let why = dossier.versions().find_map(|it| it.obstacle(today)).unwrap_or("although it was refused");
             format!("instruction {number} settles {why}: {:?}", dossier.possible)
         });
         // A fault can delay a transaction that was sent in time. The desk must then report no state other than
         // `settling`.
         let is_late =
-            dossier.first.last_day == Some(CalendarDay::First) && self.world.now() > self.midnight + IN_FLIGHT;
-        self.check(Property::AsWritten, !is_late || self.world.faults() > 0, || {
+            dossier.first.last_day == Some(CalendarDay::First) && self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX;
+        self.check(Property::AsInstructed, !is_late || self.world.faults() > 0, || {
             format!("instruction {number} settles after its last day")
         });
         self.check_turn(number, dossier);
         for (is_so, what) in [
             (true, "an instruction settles"),
-            (dossier.shown == Some(KeptState::LackingFunds), "an instruction settles after it has lacked funds"),
+            (dossier.shown == Some(QueuedState::LackingFunds), "an instruction settles after it has lacked funds"),
             (allowed.iter().any(|it| it.is_approved.is_some()), "an instruction settles after its approval"),
-            (dossier.shown == Some(KeptState::NotDue), "an instruction settles when its date has come"),
+            (dossier.shown == Some(QueuedState::NotDue), "an instruction settles when its date has come"),
             (dossier.is_in_circle, "a part of a circle settles"),
         ] {
             is_so.then(|| self.world.tally(what));
@@ -282,9 +285,9 @@ impl DayModel {
 
     /// Checks that incoming funds were reserved for the first instruction in the queue. A desk loses its reservations
     /// when it restarts.
-    fn check_turn(&self, number: usize, dossier: &Dossier) {
+    fn check_turn(&self, number: usize, dossier: &TrackedInstruction) {
         let Some((ahead, _)) = dossier.yields_to.filter(|(_, life)| *life == dossier.desk.life()) else { return };
-        let Dossier { first, settled_in, .. } = &self.dossiers[ahead];
+        let TrackedInstruction { first, settled_in, .. } = &self.dossiers[ahead];
         let (left, _) = transfers::balance(&self.transfers, (first.party.party(), asset(first.deliver.symbol)));
         self.world.tally("a small payment waits for a large one");
         self.check(Property::Recovery, settled_in.is_some() || left >= first.deliver.units.into(), || {
@@ -296,7 +299,7 @@ impl DayModel {
         self.world.tally(if has_offer { "a trade settles between two desks" } else { "a trade settles at one desk" });
         for partner in numbers.iter().filter_map(|number| self.dossiers[*number].partner) {
             self.world.tally("a trade finds its match among equal ones");
-            self.check(Property::AsWritten, numbers.contains(&partner), || {
+            self.check(Property::AsInstructed, numbers.contains(&partner), || {
                 format!("trades {numbers:?} have matched, although {partner} comes first")
             });
         }

@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use desk_engine::{Amendment, KeptAction, KeptChange, KeptRequest};
+use desk_engine::{Amendment, QueuedAction, QueuedChange, QueuedRequest};
 
-use super::transfers::{Changes, add_leg};
+use super::transfers::{BalanceChanges, add_leg};
 use crate::sim::desks::orders::{BOND, CASH, Trader, asset};
 
 /// A currency and a security that nobody ever holds, so that only netting settles them.
-pub(super) const UNHELD: [&str; 2] = ["EUR", "GILT"];
+pub(super) const UNFUNDED_SYMBOLS: [&str; 2] = ["EUR", "GILT"];
 /// An asset that only the queue-order scenario uses.
 pub(super) const GOLD: &str = "GOLD";
 /// The symbols of all assets of a settlement day. Every asset has two decimals.
-pub(in crate::sim::desks) const SYMBOLS: [&str; 5] = [CASH, BOND, GOLD, UNHELD[0], UNHELD[1]];
+pub(in crate::sim::desks) const SYMBOLS: [&str; 5] = [CASH, BOND, GOLD, UNFUNDED_SYMBOLS[0], UNFUNDED_SYMBOLS[1]];
 /// The parties of the first desk.
-pub(super) const HOUSE: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Dave];
+pub(super) const IN_HOUSE_TRADERS: [Trader; 3] = [Trader::Alice, Trader::Carol, Trader::Dave];
 /// The amount above which a delivery needs approval.
-pub(super) const APPROVAL_ABOVE: Amount = Amount { symbol: CASH, units: 40_000 };
+pub(super) const APPROVAL_THRESHOLD: Amount = Amount { symbol: CASH, units: 40_000 };
 /// The tolerance that a desk's settings give to a party.
-pub(super) const USUAL_TOLERANCE: (Trader, Amount) = (Trader::Carol, Amount { symbol: CASH, units: 50 });
+pub(super) const DEFAULT_TOLERANCE: (Trader, Amount) = (Trader::Carol, Amount { symbol: CASH, units: 50 });
 
 /// Minor units of an asset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Amount {
     }
 
     fn is_cash(self) -> bool {
-        [CASH, UNHELD[0]].contains(&self.symbol)
+        [CASH, UNFUNDED_SYMBOLS[0]].contains(&self.symbol)
     }
 }
 
@@ -65,8 +65,8 @@ impl CalendarDay {
 
 /// The content of an instruction, as a firm submits it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Written {
-    pub(super) action: KeptAction,
+pub(super) struct InstructionSpec {
+    pub(super) action: QueuedAction,
     pub(super) party: Trader,
     pub(super) counterparty: Trader,
     pub(super) deliver: Amount,
@@ -79,9 +79,9 @@ pub(super) struct Written {
     pub(super) priority: u8,
 }
 
-impl Written {
+impl InstructionSpec {
     pub(super) const fn new(
-        action: KeptAction,
+        action: QueuedAction,
         [party, counterparty]: [Trader; 2],
         deliver: Amount,
         receive: Option<Amount>,
@@ -93,22 +93,22 @@ impl Written {
     /// Returns the seller's and the buyer's instructions for a trade.
     pub(super) const fn sides([seller, buyer]: [Trader; 2], security: Amount, cash: Amount) -> [Self; 2] {
         [
-            Self::new(KeptAction::Trade, [seller, buyer], security, Some(cash)),
-            Self::new(KeptAction::Trade, [buyer, seller], cash, Some(security)),
+            Self::new(QueuedAction::Trade, [seller, buyer], security, Some(cash)),
+            Self::new(QueuedAction::Trade, [buyer, seller], cash, Some(security)),
         ]
     }
 
     pub(super) fn is_purchase(&self) -> bool {
-        self.action == KeptAction::Trade && self.deliver.is_cash()
+        self.action == QueuedAction::Trade && self.deliver.is_cash()
     }
 
     pub(super) fn is_in_house(&self) -> bool {
-        HOUSE.contains(&self.party) && HOUSE.contains(&self.counterparty)
+        IN_HOUSE_TRADERS.contains(&self.party) && IN_HOUSE_TRADERS.contains(&self.counterparty)
     }
 
     /// Returns the amount by which the counterparty's cash amount may differ, in minor units.
     pub(super) fn tolerated(&self) -> u64 {
-        let (party, usual) = USUAL_TOLERANCE;
+        let (party, usual) = DEFAULT_TOLERANCE;
         let has_usual = self.is_purchase() && self.party == party && self.deliver.symbol == usual.symbol;
         self.tolerance.unwrap_or(if has_usual { usual.units } else { 0 })
     }
@@ -120,8 +120,8 @@ impl Written {
     }
 
     /// Returns the balance changes that settling the instruction causes.
-    pub(super) fn changes(&self) -> Changes {
-        let (mut changes, parties) = (Changes::new(), [self.party.party(), self.counterparty.party()]);
+    pub(super) fn changes(&self) -> BalanceChanges {
+        let (mut changes, parties) = (BalanceChanges::new(), [self.party.party(), self.counterparty.party()]);
         add_leg(&mut changes, parties, asset(self.deliver.symbol), self.deliver.units.into());
         if let Some(receive) = self.receive {
             add_leg(&mut changes, parties, asset(receive.symbol), -i128::from(receive.units));
@@ -135,7 +135,7 @@ impl Written {
             cash.symbol == self.deliver.symbol && cash.units.abs_diff(self.deliver.units) <= self.tolerated()
         };
         self.is_purchase()
-            && sale.action == KeptAction::Trade
+            && sale.action == QueuedAction::Trade
             && [self.party, self.counterparty] == [sale.counterparty, sale.party]
             && self.receive == Some(sale.deliver)
             && sale.receive.is_some_and(is_tolerated)
@@ -144,13 +144,14 @@ impl Written {
     }
 
     fn needs_approval(&self) -> bool {
-        let mut signed = self.deliveries().filter(|(payer, _)| *payer == self.party || self.action == KeptAction::Swap);
-        signed.any(|(_, it)| it.symbol == APPROVAL_ABOVE.symbol && it.units > APPROVAL_ABOVE.units)
+        let mut signed =
+            self.deliveries().filter(|(payer, _)| *payer == self.party || self.action == QueuedAction::Swap);
+        signed.any(|(_, it)| it.symbol == APPROVAL_THRESHOLD.symbol && it.units > APPROVAL_THRESHOLD.units)
     }
 
-    pub(super) fn request(&self, number: usize, hold: bool) -> KeptRequest {
+    pub(super) fn request(&self, number: usize, hold: bool) -> QueuedRequest {
         let party = self.party.name().to_owned();
-        KeptRequest {
+        QueuedRequest {
             counterparty: Some(self.counterparty.name().to_owned()),
             receive: self.receive.map(|amount| amount.to_string()),
             common_reference: self.common.map(|common| format!("DEAL-{common}")),
@@ -159,7 +160,7 @@ impl Written {
             last_day: self.last_day.map(CalendarDay::text),
             priority: Some(self.priority),
             hold,
-            ..KeptRequest::new(self.action, party, reference(number), self.deliver.to_string())
+            ..QueuedRequest::new(self.action, party, reference(number), self.deliver.to_string())
         }
     }
 }
@@ -177,7 +178,7 @@ pub(super) fn number_of(reference: &str) -> Option<usize> {
 /// An action that a user requests for an instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DayStep {
-    Keep { written: Written, hold: bool },
+    Queue { written: InstructionSpec, hold: bool },
     Hold,
     Release,
     Approve,
@@ -189,14 +190,14 @@ pub(super) enum DayStep {
 
 impl DayStep {
     /// Converts the step to the desk's change request, or returns `None` for [`Self::Queue`].
-    pub(super) fn change(self) -> Option<KeptChange> {
-        let (amend, blank) = (|amendment| KeptChange::Amend(Box::new(amendment)), Amendment::default());
+    pub(super) fn change(self) -> Option<QueuedChange> {
+        let (amend, blank) = (|amendment| QueuedChange::Amend(Box::new(amendment)), Amendment::default());
         Some(match self {
-            Self::Keep { .. } => return None,
-            Self::Hold => KeptChange::Hold,
-            Self::Release => KeptChange::Release,
-            Self::Approve => KeptChange::Approve,
-            Self::Cancel => KeptChange::Cancel,
+            Self::Queue { .. } => return None,
+            Self::Hold => QueuedChange::Hold,
+            Self::Release => QueuedChange::Release,
+            Self::Approve => QueuedChange::Approve,
+            Self::Cancel => QueuedChange::Cancel,
             Self::AmendDeliver(amount) => amend(Amendment { deliver: Some(amount.to_string()), ..blank }),
             Self::AmendDate(day) => amend(Amendment { settlement_date: Some(day.text()), ..blank }),
             Self::AmendPriority(priority) => amend(Amendment { priority: Some(priority), ..blank }),
@@ -206,8 +207,8 @@ impl DayStep {
 
 /// One version of an instruction that a desk may have stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeptVersion {
-    pub(super) written: Written,
+pub(super) struct QueuedVersion {
+    pub(super) written: InstructionSpec,
     pub(super) is_held: bool,
     pub(super) is_cancelled: bool,
     /// Whether the instruction is approved, or `None` if it has never needed approval.
@@ -215,21 +216,21 @@ pub(super) struct KeptVersion {
     pub(super) authors: BTreeSet<&'static str>,
 }
 
-impl KeptVersion {
+impl QueuedVersion {
     /// Returns the version that results when `token` applies `step`, or `None` if the desk must refuse the step.
     /// `before` is `None` if the instruction is not queued yet.
     pub(super) fn after(before: Option<&Self>, step: DayStep, token: &'static str) -> Option<Self> {
         let mut after = match (before, step) {
-            (None, DayStep::Keep { written, hold }) => {
+            (None, DayStep::Queue { written, hold }) => {
                 let (is_approved, authors) = (written.needs_approval().then_some(false), [token].into());
                 return Some(Self { written, is_held: hold, is_cancelled: false, is_approved, authors });
             }
-            (Some(before), DayStep::Keep { .. } | DayStep::Cancel) => before.clone(),
+            (Some(before), DayStep::Queue { .. } | DayStep::Cancel) => before.clone(),
             (before, _) => before.filter(|before| !before.is_cancelled)?.clone(),
         };
         let written = after.written;
         match step {
-            DayStep::Keep { .. } => {}
+            DayStep::Queue { .. } => {}
             DayStep::Hold | DayStep::Release => after.is_held = step == DayStep::Hold,
             DayStep::Approve if after.is_approved.is_some() && after.authors.contains(token) => return None,
             DayStep::Approve => after.is_approved = after.is_approved.map(|_| true),

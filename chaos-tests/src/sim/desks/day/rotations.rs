@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use client::party_file::{KeySource, PartyFile};
 use client::{ChangeOutcome, Client, Consistency, KeySigner, sign_policy_change};
-use desk_engine::{KeptAction, KeptChange, KeptRequest};
+use desk_engine::{QueuedAction, QueuedChange, QueuedRequest};
 use ledger::policy::{Policy, Quorum};
 use ledger::protocol::Protocol;
 use tokio::time::{sleep, timeout};
 
-use super::shared_keys::{Route, Twins};
+use super::shared_keys::{Route, SharedKeyDesks};
 use super::stops::{StopKind, renamed};
-use super::users::{ADMINISTRATOR, RETRY_PAUSE};
+use super::users::{ADMINISTRATOR_TOKEN, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::desks::hosts::{DeskHost, key_at};
@@ -33,7 +33,7 @@ pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &
     if options.private {
         privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
     }
-    let (twins, tasks) = (Twins::new(world, &venue, zone), seams::TaskGroup::new());
+    let (twins, tasks) = (SharedKeyDesks::new(world, &venue, zone), seams::TaskGroup::new());
     let polls = twins.desks.clone().map(|desk| tokio::spawn(desk.refresh_keys_for_ever()));
     let scenes = async {
         let (client, mut file) =
@@ -57,7 +57,7 @@ pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &
     sleep(Duration::from_millis(1)).await;
 }
 
-impl Twins {
+impl SharedKeyDesks {
     async fn rotate_under_load(&self, client: &Client, file: &mut PartyFile, has_faults: bool) -> Option<()> {
         let (stopped, queued, cash) = (self.new_payment().await, self.new_payment().await, self.new_payment().await);
         let kind = self.one_of(&[StopKind::Hold, StopKind::Cancellation]);
@@ -65,8 +65,8 @@ impl Twins {
         self.queue(0, &queued).await;
         self.fund(Trader::Alice, &cash.reference, 1_000).await;
         self.fund(Trader::Carol, &queued.reference, 100).await;
-        let swap = KeptRequest {
-            action: KeptAction::Swap,
+        let swap = QueuedRequest {
+            action: QueuedAction::Swap,
             counterparty: Some("carol".to_owned()),
             receive: Some(queued.deliver.replacen("100", "1", 1)),
             ..renamed(&cash, "S")
@@ -89,7 +89,7 @@ impl Twins {
         if are_keys_late {
             self.expect_unsettled(&queued, "with a retired key").await;
             self.fund(Trader::Carol, &cash.reference, 100).await;
-            let other = KeptRequest { party: "carol".to_owned(), ..renamed(&cash, "O") };
+            let other = QueuedRequest { party: "carol".to_owned(), ..renamed(&cash, "O") };
             self.send(0, Route::Immediate, &other).await;
             self.expect_settled(&other.reference, "while another party's keys are missing").await;
             self.world.tally("a desk waits for rotated keys");
@@ -105,7 +105,7 @@ impl Twins {
         self.expect_unsettled(&stopped, "after a rotation").await;
         if kind == StopKind::Hold {
             self.queue(1, &stopped).await;
-            self.change(1, ADMINISTRATOR, &stopped, KeptChange::Release).await;
+            self.change(1, ADMINISTRATOR_TOKEN, &stopped, QueuedChange::Release).await;
             self.expect_settled(&stopped.reference, "after its release with new keys").await;
         }
         self.world.tally("a stop outlasts a rotation");
@@ -137,7 +137,7 @@ impl Twins {
     }
 
     /// Starts the second desk on an empty disk and without the founding key. It settles only once it has the marker secret.
-    async fn start_fresh_desk(&self, file: &PartyFile, payment: &KeptRequest) {
+    async fn start_fresh_desk(&self, file: &PartyFile, payment: &QueuedRequest) {
         let mut first = file.clone();
         first.marker_secret.take_if(|_| self.dice.chance(400));
         self.desks[1].install_party_file(Trader::Alice, &first);
@@ -150,7 +150,7 @@ impl Twins {
         self.send_until_settled(1, Route::Immediate, payment).await;
     }
 
-    async fn send_until_settled(&self, desk: usize, route: Route, request: &KeptRequest) {
+    async fn send_until_settled(&self, desk: usize, route: Route, request: &QueuedRequest) {
         while self.settlements_of(&request.reference) == 0 {
             self.send(desk, route, request).await;
             sleep(RETRY_PAUSE).await;

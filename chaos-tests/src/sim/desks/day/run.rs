@@ -11,10 +11,10 @@ use ledger::{AssetDescription, LogTime};
 use tokio::time::{sleep, timeout};
 
 use super::model::DayModel;
-use super::requests::{APPROVAL_ABOVE, Amount, HOUSE, SYMBOLS, USUAL_TOLERANCE};
+use super::requests::{APPROVAL_THRESHOLD, Amount, DEFAULT_TOLERANCE, IN_HOUSE_TRADERS, SYMBOLS};
 use super::scenarios::FIRMS;
-use super::shared_keys::Twins;
-use super::users::Clerks;
+use super::shared_keys::SharedKeyDesks;
+use super::users::DeskUsers;
 use crate::check::Property;
 use crate::sim::clock::EPOCH_MILLIS;
 use crate::sim::cluster::ClusterOptions;
@@ -29,22 +29,22 @@ use crate::sim::run::{RunArtifacts, SeedReport};
 use crate::sim::world::Simulation;
 
 /// Virtual time of one step.
-const STEP: Duration = Duration::from_millis(750);
+const STEP_DURATION: Duration = Duration::from_millis(750);
 /// The virtual time by which the setup of the day has finished.
-const OPENING: Duration = Duration::from_secs(5);
+const OPENING_TIME: Duration = Duration::from_secs(5);
 /// The interval at which the model reads the ledger, which limits how precisely it knows settlement times.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 /// The share of seeds that end with key rotations.
 const ROTATIONS_PER_MILLE: u32 = 333;
 /// Time zones, each with the number of minutes by which the start of its second day precedes the simulator's default
 /// start time.
-const ZONES: [(&str, u64); 3] = [("America/Los_Angeles", 0), ("UTC", 480), ("Asia/Kathmandu", 825)];
+const TIME_ZONES: [(&str, u64); 3] = [("America/Los_Angeles", 0), ("UTC", 480), ("Asia/Kathmandu", 825)];
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
     let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
-    let (zone, minutes) = world.pick(&ZONES).copied().unwrap_or(ZONES[0]);
-    let until = OPENING + STEP * options.steps;
-    let midnight = world.pause(&(OPENING + (until - OPENING) / 3..=until));
+    let (zone, minutes) = world.pick(&TIME_ZONES).copied().unwrap_or(TIME_ZONES[0]);
+    let until = OPENING_TIME + STEP_DURATION * options.steps;
+    let midnight = world.pause(&(OPENING_TIME + (until - OPENING_TIME) / 3..=until));
     world.set_calendar_back(Duration::from_secs(minutes * 60) + midnight);
     let keep_history_ms = world.chance(300).then_some(KEEP_HISTORY_MS_MIN);
     let venue =
@@ -56,11 +56,11 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
     }
     let second_day = LogTime::from_unix_millis(EPOCH_MILLIS.unsigned_abs() - minutes * 60_000);
     let model = DayModel::new(&world, observations.clone(), (midnight, second_day), keep_history_ms.is_some());
-    let clerks = Clerks {
+    let clerks = DeskUsers {
         world: world.clone(),
         dice: world.branch(),
         desks: [
-            DeskHost::new(&world, &venue, "house", &HOUSE),
+            DeskHost::new(&world, &venue, "house", &IN_HOUSE_TRADERS),
             DeskHost::new(&world, &venue, "bob", &[Trader::Bob, Trader::Bank]),
         ],
         wallet: DeskHost::new(&world, &venue, "wallet", &[Trader::Bank]),
@@ -80,7 +80,9 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         scenes.extend(faults);
         let closing = async {
             let have_ended = join_all(scenes).await.iter().all(Result::is_ok);
-            clerks.model().check(Property::Soundness, have_ended, || "the simulator itself panicked".to_owned());
+            clerks
+                .model()
+                .check(Property::NoUnexpectedExits, have_ended, || "the simulator itself panicked".to_owned());
             if world.violated().is_none() {
                 clerks.close().await;
             }
@@ -104,7 +106,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         )
     };
     if world.violated().is_none() {
-        Box::pin(Twins::new(&world, &venue, zone).play(options.faults)).await;
+        Box::pin(SharedKeyDesks::new(&world, &venue, zone).play(options.faults)).await;
     }
     let stopped = cluster.stopped();
     venue.present(|era| era.cluster.end());
@@ -116,7 +118,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
 }
 
 /// Starts the desks, describes the assets, applies the settings, and gives some firms a small balance.
-async fn prepare(clerks: &Clerks, zone: &str, is_private: bool) -> Option<()> {
+async fn prepare(clerks: &DeskUsers, zone: &str, is_private: bool) -> Option<()> {
     for desk in &clerks.desks {
         desk.start().await;
         while !desk.has_started() {
@@ -129,12 +131,12 @@ async fn prepare(clerks: &Clerks, zone: &str, is_private: bool) -> Option<()> {
             clerks.desk_of(Trader::Bank).ask(|engine| async move { engine.direct().describe(&description).await });
         describe.await?.ok()?;
     }
-    let (party, tolerated) = USUAL_TOLERANCE;
-    let group = HOUSE.map(|trader| trader.name().to_owned()).to_vec();
+    let (party, tolerated) = DEFAULT_TOLERANCE;
+    let group = IN_HOUSE_TRADERS.map(|trader| trader.name().to_owned()).to_vec();
     for desk in &clerks.desks {
         let settings = DaySettings {
             time_zone: Some(zone.to_owned()),
-            approval_above: Some(vec![APPROVAL_ABOVE.to_string()]),
+            approval_above: Some(vec![APPROVAL_THRESHOLD.to_string()]),
             tolerances: Some(vec![CashTolerance { party: party.name().to_owned(), amount: tolerated.to_string() }]),
             netting_groups: (is_private && clerks.may_net_all).then(|| vec![group.clone()]),
             ..DaySettings::default()
@@ -149,7 +151,7 @@ async fn prepare(clerks: &Clerks, zone: &str, is_private: bool) -> Option<()> {
 }
 
 /// Starts random scenarios until the virtual time `until`, without waiting for them to finish.
-async fn work(clerks: &Clerks, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
+async fn work(clerks: &DeskUsers, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
     let (mut scenes, pause_max) = (vec![tokio::spawn(clerks.clone().queue())], clerks.dice.between(1_200..=3_000));
     while clerks.world.now() < until {
         scenes.push(tokio::spawn(Box::pin(clerks.clone().act())));
@@ -158,7 +160,7 @@ async fn work(clerks: &Clerks, until: Duration) -> Vec<tokio::task::JoinHandle<(
     scenes
 }
 
-async fn read_for_ever(clerks: Clerks) {
+async fn read_for_ever(clerks: DeskUsers) {
     loop {
         sleep(READ_INTERVAL).await;
         drop(clerks.model());

@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use desk_engine::{KeptAction, KeptState};
+use desk_engine::{QueuedAction, QueuedState};
 use futures::future::join_all;
 use tokio::time::sleep;
 
-use super::requests::{Amount, CalendarDay, DayStep, GOLD, HOUSE, UNHELD, Written};
-use super::users::{AUTHORS, CHECKER, Clerks, RETRY_PAUSE};
+use super::requests::{Amount, CalendarDay, DayStep, GOLD, IN_HOUSE_TRADERS, InstructionSpec, UNFUNDED_SYMBOLS};
+use super::users::{APPROVER_TOKEN, AUTHOR_TOKENS, DeskUsers, RETRY_PAUSE};
 use crate::sim::desks::orders::{BOND, CASH, Trader};
 
 /// The parties that trade during a settlement day.
@@ -16,18 +16,20 @@ pub(super) const FIRMS: [Trader; 4] = [Trader::Alice, Trader::Carol, Trader::Dav
 /// The range of delays that make a request race with a settlement, in milliseconds. A settlement takes about this long.
 const RACE_MILLIS: RangeInclusive<u64> = 0..=90;
 
-impl Clerks {
+impl DeskUsers {
     /// Runs one randomly chosen scenario.
     pub(super) async fn act(self) {
-        let (pair, pair_in_house) = (self.two_of(&FIRMS), self.two_of(&HOUSE));
+        let (pair, pair_in_house) = (self.two_of(&FIRMS), self.two_of(&IN_HOUSE_TRADERS));
         match self.dice.between(0..=99) {
-            0..=14 => self.attend(self.with_options(Written::new(KeptAction::Pay, pair, self.cash(), None))).await,
+            0..=14 => {
+                self.attend(self.with_options(InstructionSpec::new(QueuedAction::Pay, pair, self.cash(), None))).await
+            }
             15..=19 => {
-                let issue = Written::new(KeptAction::Issue, [Trader::Bank, pair[0]], self.cash(), None);
+                let issue = InstructionSpec::new(QueuedAction::Issue, [Trader::Bank, pair[0]], self.cash(), None);
                 self.attend(self.with_options(issue)).await;
             }
             20..=27 => {
-                let swap = Written::new(KeptAction::Swap, pair_in_house, self.cash(), Some(self.bonds()));
+                let swap = InstructionSpec::new(QueuedAction::Swap, pair_in_house, self.cash(), Some(self.bonds()));
                 self.attend(self.with_options(swap)).await;
             }
             28..=52 => self.trade(pair).await,
@@ -43,15 +45,16 @@ impl Clerks {
     /// Queues a large payment between two small payments, and then funds the payer in instalments.
     pub(super) async fn queue(self) {
         let (pair, part) = (self.two_of(&FIRMS), Amount { symbol: GOLD, units: 2_500 });
-        let pay =
-            |deliver, priority| self.draft(Written { priority, ..Written::new(KeptAction::Pay, pair, deliver, None) });
+        let pay = |deliver, priority| {
+            self.draft(InstructionSpec { priority, ..InstructionSpec::new(QueuedAction::Pay, pair, deliver, None) })
+        };
         let small = [pay(part, 9), pay(part, 5)];
         let large = pay(part.plus(5_000), 5);
         for number in [small[0], large, small[1]] {
             self.keep(number).await;
         }
         let life = self.desk_of(pair[0]).life();
-        if self.look(large).await.is_some() && self.model().dossiers[large].shown == Some(KeptState::LackingFunds) {
+        if self.look(large).await.is_some() && self.model().dossiers[large].shown == Some(QueuedState::LackingFunds) {
             small.into_iter().for_each(|number| self.model().dossiers[number].yields_to = Some((large, life)));
         }
         for _ in 0..self.dice.between(2..=4) {
@@ -62,7 +65,7 @@ impl Clerks {
 
     /// Submits both sides of a trade at independent times. The two sides do not always match.
     async fn trade(&self, pair: [Trader; 2]) {
-        let mut sides = Written::sides(pair, self.bonds(), self.cash()).map(|side| self.with_options(side));
+        let mut sides = InstructionSpec::sides(pair, self.bonds(), self.cash()).map(|side| self.with_options(side));
         let (date, common) = (sides[0].date, self.dice.between(0..=2));
         for side in &mut sides {
             side.common = self.dice.chance(400).then(|| common + u64::from(self.dice.chance(100)));
@@ -81,7 +84,7 @@ impl Clerks {
 
     /// Holds, cancels or amends one side of a trade just as the other side arrives.
     async fn stop_at_the_last_moment(&self, pair: [Trader; 2]) {
-        let sides = Written::sides(pair, self.bonds(), self.small_cash());
+        let sides = InstructionSpec::sides(pair, self.bonds(), self.small_cash());
         join_all(sides.map(|side| self.fund(side.party, side.deliver))).await;
         let first = usize::from(self.dice.chance(400));
         let [early, late] = [sides[first], sides[1 - first]].map(|side| self.draft(side));
@@ -101,10 +104,10 @@ impl Clerks {
         // No other scenario uses this quantity.
         let security =
             Amount { symbol: BOND, units: 501 + u64::try_from(self.model().dossiers.len()).unwrap_or_default() };
-        let [sale, purchase] = Written::sides(pair, security, self.small_cash());
+        let [sale, purchase] = InstructionSpec::sides(pair, security, self.small_cash());
         let common = self.dice.chance(500).then(|| self.dice.number());
-        let numbers =
-            [sale, Written { common, ..sale }, Written { common, ..purchase }, purchase].map(|it| self.draft(it));
+        let numbers = [sale, InstructionSpec { common, ..sale }, InstructionSpec { common, ..purchase }, purchase]
+            .map(|it| self.draft(it));
         if sale.is_in_house() {
             self.model().dossiers[numbers[2]].partner = Some(numbers[usize::from(common.is_some())]);
         }
@@ -118,7 +121,7 @@ impl Clerks {
     async fn chain(&self) {
         let (security, cash) = (self.bonds(), self.small_cash());
         for pair in [[Trader::Dave, Trader::Bob], [Trader::Carol, Trader::Dave], [Trader::Alice, Trader::Carol]] {
-            join_all(Written::sides(pair, security, cash).map(|side| self.keep(self.draft(side)))).await;
+            join_all(InstructionSpec::sides(pair, security, cash).map(|side| self.keep(self.draft(side)))).await;
         }
         self.fund(Trader::Alice, security).await;
     }
@@ -126,9 +129,10 @@ impl Clerks {
     /// Submits a cycle of payments, swaps or trades that offset each other, usually in assets that no party holds.
     /// Instructions in other assets also receive random changes.
     async fn circle(&self) {
-        let parties = if self.dice.chance(300) { self.two_of(&HOUSE).to_vec() } else { HOUSE.to_vec() };
+        let parties =
+            if self.dice.chance(300) { self.two_of(&IN_HOUSE_TRADERS).to_vec() } else { IN_HOUSE_TRADERS.to_vec() };
         let is_unheld = self.dice.chance(600);
-        let [cash, security] = if is_unheld { UNHELD } else { [CASH, BOND] };
+        let [cash, security] = if is_unheld { UNFUNDED_SYMBOLS } else { [CASH, BOND] };
         let must_settle = self.may_net_all || parties.len() == 2;
         // Scale up a cycle that must remain unsettled, so that its instructions cannot offset those of other cycles.
         let factor = if is_unheld && !must_settle { 1_000_000 } else { 1 };
@@ -137,11 +141,11 @@ impl Clerks {
         let pairs = parties.iter().zip(parties.iter().cycle().skip(1)).map(|(from, to)| [*from, *to]);
         let has_security = self.dice.chance(600);
         let links = pairs.flat_map(|pair| match has_security {
-            false => vec![Written::new(KeptAction::Pay, pair, cash, None)],
-            true if self.dice.chance(500) => vec![Written::new(KeptAction::Swap, pair, security, Some(cash))],
-            true => Written::sides(pair, security, cash).to_vec(),
+            false => vec![InstructionSpec::new(QueuedAction::Pay, pair, cash, None)],
+            true if self.dice.chance(500) => vec![InstructionSpec::new(QueuedAction::Swap, pair, security, Some(cash))],
+            true => InstructionSpec::sides(pair, security, cash).to_vec(),
         });
-        let links: Vec<Written> = links.collect();
+        let links: Vec<InstructionSpec> = links.collect();
         join_all(links.into_iter().map(|link| async move {
             self.pause(0..=500).await;
             if !is_unheld {
@@ -155,10 +159,10 @@ impl Clerks {
     }
 
     /// Submits an instruction, and then changes, resubmits or reads it at random intervals.
-    async fn attend(&self, mut written: Written) {
+    async fn attend(&self, mut written: InstructionSpec) {
         written.last_day = written.last_day.filter(|last| Some(*last) >= written.date);
         let number = self.draft(written);
-        let keep = DayStep::Keep { written, hold: self.dice.chance(120) };
+        let keep = DayStep::Queue { written, hold: self.dice.chance(120) };
         for _ in 0..self.dice.between(1..=8) {
             match self.send(number, keep, self.author()).await {
                 Some(_) => break,
@@ -169,8 +173,8 @@ impl Clerks {
             self.pause(if self.dice.chance(300) { RACE_MILLIS } else { 0..=4_000 }).await;
             let shown = self.model().dossiers[number].shown;
             let step = match self.dice.between(0..=99) {
-                0..=59 if shown == Some(KeptState::AwaitingApproval) => DayStep::Approve,
-                0..=59 if shown == Some(KeptState::OnHold) => DayStep::Release,
+                0..=59 if shown == Some(QueuedState::AwaitingApproval) => DayStep::Approve,
+                0..=59 if shown == Some(QueuedState::OnHold) => DayStep::Release,
                 0..=14 => DayStep::Hold,
                 15..=22 => DayStep::Cancel,
                 23..=29 => DayStep::AmendPriority(self.one_of(&[1, 9])),
@@ -186,16 +190,19 @@ impl Clerks {
                     continue;
                 }
             };
-            let token =
-                if step == DayStep::Approve { self.one_of(&[AUTHORS[0], AUTHORS[1], CHECKER]) } else { self.author() };
+            let token = if step == DayStep::Approve {
+                self.one_of(&[AUTHOR_TOKENS[0], AUTHOR_TOKENS[1], APPROVER_TOKEN])
+            } else {
+                self.author()
+            };
             self.send(number, step, token).await;
         }
     }
 
-    fn with_options(&self, written: Written) -> Written {
+    fn with_options(&self, written: InstructionSpec) -> InstructionSpec {
         let days =
             [CalendarDay::First, CalendarDay::Second, CalendarDay::Second, CalendarDay::Second, CalendarDay::Third];
-        Written {
+        InstructionSpec {
             date: self.dice.chance(350).then(|| self.one_of(&days)),
             last_day: self.dice.chance(300).then(|| self.one_of(&[days[0], days[0], days[1]])),
             priority: self.one_of(&[1, 5, 5, 5, 9]),

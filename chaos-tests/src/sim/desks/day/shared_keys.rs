@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use desk_engine::{
-    Caller, DaySettings, Engine, FileOptions, KeptAction, KeptChange, KeptName, KeptRequest, KeptView, LineReport,
-    Sight,
+    Caller, DaySettings, Engine, FileOptions, LineReport, QueuedAction, QueuedChange, QueuedName, QueuedRequest,
+    QueuedView, Visibility,
 };
 use futures::{StreamExt, stream};
 use ledger::{AssetDescription, AssetType, Quantity};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::users::{AUTHORS, CHECKER, NamedCaller, RETRY_PAUSE};
+use super::users::{APPROVER_TOKEN, AUTHOR_TOKENS, NamedCaller, RETRY_PAUSE};
 use crate::check::Property;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::desks::venue::Venue;
@@ -37,9 +37,9 @@ impl Route {
 }
 
 #[derive(Debug)]
-pub(super) struct Twins {
+pub(super) struct SharedKeyDesks {
     pub(super) world: Simulation,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     pub(super) venue: Venue,
     pub(super) desks: [DeskHost; 2],
     pub(super) wallet: DeskHost,
@@ -54,11 +54,11 @@ pub(super) fn amount(units: u64, symbol: &str) -> String {
     format!("{units} {symbol}@{}", Trader::Bank.party())
 }
 
-fn name_of(payment: &KeptRequest) -> KeptName {
-    KeptName { reference: payment.reference.clone(), ..KeptName::default() }
+fn name_of(payment: &QueuedRequest) -> QueuedName {
+    QueuedName { reference: payment.reference.clone(), ..QueuedName::default() }
 }
 
-impl Twins {
+impl SharedKeyDesks {
     pub(super) fn new(world: &Simulation, venue: &Venue, zone: &'static str) -> Self {
         let [first, second, wallet] =
             ["twin-1", "twin-2", "twin-wallet"].map(|name| DeskHost::new(world, venue, name, &TRADERS));
@@ -88,7 +88,7 @@ impl Twins {
 
     /// Describes a new asset that no party holds. Returns a payment of 100 units from Alice to Bob, with the asset's
     /// symbol as its reference.
-    pub(super) async fn new_payment(&self) -> KeptRequest {
+    pub(super) async fn new_payment(&self) -> QueuedRequest {
         let symbol = format!("C{:X}", self.dice.number() >> 32);
         let description =
             AssetDescription { asset: asset(&symbol), name: symbol.parse().expect("a symbol is a name"), decimals: 0 };
@@ -99,9 +99,9 @@ impl Twins {
         while self.call(0, describe).await.is_err() {
             sleep(RETRY_PAUSE).await;
         }
-        KeptRequest {
+        QueuedRequest {
             counterparty: Some("bob".to_owned()),
-            ..KeptRequest::new(KeptAction::Pay, "alice".to_owned(), symbol.clone(), amount(100, &symbol))
+            ..QueuedRequest::new(QueuedAction::Pay, "alice".to_owned(), symbol.clone(), amount(100, &symbol))
         }
     }
 
@@ -145,7 +145,7 @@ impl Twins {
     }
 
     /// Sends a payment to a desk by `route`. Returns the queued instruction, if the desk reports one.
-    pub(super) async fn send(&self, desk: usize, route: Route, payment: &KeptRequest) -> Option<KeptView> {
+    pub(super) async fn send(&self, desk: usize, route: Route, payment: &QueuedRequest) -> Option<QueuedView> {
         self.world.record(&TraceEvent::Note(&format!("desk {desk} gets {route:?} {payment:?}")));
         if matches!(route, Route::QueuedFile | Route::ImmediateFile) {
             return self.send_row(desk, route, payment, if payment.hold { "hold" } else { "new" }).await;
@@ -154,10 +154,10 @@ impl Twins {
             let payment = payment.clone();
             async move {
                 if route == Route::Queued {
-                    return engine.day().keep(&token(AUTHORS[0]), payment).await.ok();
+                    return engine.day().keep(&token(AUTHOR_TOKENS[0]), payment).await.ok();
                 }
                 let instruction = serde_json::from_value(json!(payment)).expect("a plain payment has the same fields");
-                drop(engine.settler().settle(token(AUTHORS[0]), 0, instruction).await);
+                drop(engine.settler().settle(token(AUTHOR_TOKENS[0]), 0, instruction).await);
                 None
             }
         })
@@ -168,9 +168,9 @@ impl Twins {
         &self,
         desk: usize,
         route: Route,
-        payment: &KeptRequest,
+        payment: &QueuedRequest,
         status: &str,
-    ) -> Option<KeptView> {
+    ) -> Option<QueuedView> {
         self.report_of_row(desk, route, payment, status).await?.instruction.map(|view| *view)
     }
 
@@ -179,10 +179,10 @@ impl Twins {
         &self,
         desk: usize,
         route: Route,
-        request: &KeptRequest,
+        request: &QueuedRequest,
         status: &str,
     ) -> Option<LineReport> {
-        let (KeptRequest { reference, deliver, .. }, date) =
+        let (QueuedRequest { reference, deliver, .. }, date) =
             (request, request.settlement_date.as_deref().unwrap_or_default());
         let (headings, cells) = match &request.receive {
             None => ("payer,payee", format!("alice,bob,{deliver}")),
@@ -199,7 +199,7 @@ impl Twins {
                 let (file, options) = (file.clone(), options.clone());
                 async move {
                     let spooled = engine.spool().receive(stream::iter([Ok::<_, Infallible>(file)])).await.ok()?;
-                    engine.files().run(token(AUTHORS[0]), spooled, options).await.ok()?.reports.next().await?.ok()
+                    engine.files().run(token(AUTHOR_TOKENS[0]), spooled, options).await.ok()?.reports.next().await?.ok()
                 }
             })
             .await?;
@@ -211,9 +211,9 @@ impl Twins {
         &self,
         desk: usize,
         by: &'static str,
-        payment: &KeptRequest,
-        change: KeptChange,
-    ) -> Option<KeptView> {
+        payment: &QueuedRequest,
+        change: QueuedChange,
+    ) -> Option<QueuedView> {
         let response = self
             .call(desk, |engine| {
                 let (name, change) = (name_of(payment), change.clone());
@@ -228,13 +228,13 @@ impl Twins {
     }
 
     /// Reads an instruction as the approver.
-    pub(super) async fn look(&self, desk: usize, payment: &KeptRequest) -> Option<KeptView> {
+    pub(super) async fn look(&self, desk: usize, payment: &QueuedRequest) -> Option<QueuedView> {
         self.call(desk, |engine| {
             let name = name_of(payment);
             async move {
                 engine.day().find_exceptions().await.ok()?;
-                let view = engine.day().get(&Sight::ALL, &name).await.ok();
-                engine.day().note_seen(&*token(CHECKER), view.as_slice());
+                let view = engine.day().get(&Visibility::ALL, &name).await.ok();
+                engine.day().note_seen(&*token(APPROVER_TOKEN), view.as_slice());
                 view
             }
         })

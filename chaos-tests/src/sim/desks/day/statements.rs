@@ -1,16 +1,16 @@
 //! Checks a party's account statements against the balance changes of the ledger's transactions.
 
-use desk_engine::{AssetBalance, Sight, Statement, StatementRequest};
+use desk_engine::{AssetBalance, Statement, StatementRequest, Visibility};
 use ledger::LogTime;
 
 use super::model::DayModel;
 use super::requests::SYMBOLS;
 use super::transfers::balance;
-use super::users::Clerks;
+use super::users::DeskUsers;
 use crate::check::Property;
 use crate::sim::desks::orders::{Trader, asset};
 
-impl Clerks {
+impl DeskUsers {
     /// Requests and checks a statement for the period between two random transactions.
     pub(super) async fn ask_for_statement(&self, trader: Trader) {
         let moment = || self.dice.pick(&self.model().transfers).map(|it| it.time.plus_millis(self.dice.between(0..=1)));
@@ -22,8 +22,9 @@ impl Clerks {
     pub(super) async fn statement(&self, trader: Trader, from: Option<LogTime>, to: Option<LogTime>) -> Option<()> {
         let (request, acknowledged) =
             (StatementRequest::between(trader.party(), from, to), self.model().newest_batch());
-        let asked =
-            self.desk_of(trader).ask(|engine| async move { engine.statements().statement(&Sight::ALL, request).await });
+        let asked = self
+            .desk_of(trader)
+            .ask(|engine| async move { engine.statements().statement(&Visibility::ALL, request).await });
         let statement = asked.await?.ok()?;
         let model = self.model();
         model.check(Property::Balances, statement.head.head.batch >= acknowledged, || {

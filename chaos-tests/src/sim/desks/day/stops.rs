@@ -7,23 +7,23 @@
 use std::time::Duration;
 
 use desk_engine::{
-    Amendment, DaySettings, INSTRUCTIONS_FILE, KeptAction, KeptChange, KeptRequest, KeptState, KeptView,
+    Amendment, DaySettings, INSTRUCTIONS_FILE, QueuedAction, QueuedChange, QueuedRequest, QueuedState, QueuedView,
 };
 use futures::future::join_all;
 use ledger::AssetType;
 use tokio::time::{sleep, timeout};
 
 use super::requests::CalendarDay;
-use super::shared_keys::{Route, Twins, amount, token};
-use super::users::{ADMINISTRATOR, AUTHORS, CHECKER, RETRY_PAUSE};
+use super::shared_keys::{Route, SharedKeyDesks, amount, token};
+use super::users::{ADMINISTRATOR_TOKEN, APPROVER_TOKEN, AUTHOR_TOKENS, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::desks::run::RECOVERY_TIMEOUT;
 
-const SCENES: usize = 4;
+const SCENARIO_COUNT: usize = 4;
 /// The time within which a payment settles if nothing stops it.
-const SETTLING: Duration = Duration::from_millis(1_200);
+const SETTLEMENT_TIME: Duration = Duration::from_millis(1_200);
 const DAY_MILLIS: i64 = 86_400_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,19 +36,19 @@ pub(super) enum StopKind {
     UnseenAmendment,
 }
 
-impl Twins {
+impl SharedKeyDesks {
     pub(super) async fn play(self, has_faults: bool) {
         let scenes = async {
             for desk in &self.desks {
                 desk.start().await;
             }
-            for scene in (1..=SCENES).take_while(|_| self.world.violated().is_none()) {
+            for scene in (1..=SCENARIO_COUNT).take_while(|_| self.world.violated().is_none()) {
                 let payment = &self.new_payment().await;
                 match self.dice.between(0..=14) {
                     // This scenario runs last, because it leaves a single-node cluster.
-                    0..=3 if has_faults && scene == SCENES => Box::pin(self.restore_ledger(payment)).await,
+                    0..=3 if has_faults && scene == SCENARIO_COUNT => Box::pin(self.restore_ledger(payment)).await,
                     // This scenario runs last, because the others rely on old references.
-                    4..=7 if has_faults && scene == SCENES => Box::pin(self.prune_markers(payment)).await,
+                    4..=7 if has_faults && scene == SCENARIO_COUNT => Box::pin(self.prune_markers(payment)).await,
                     0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
                     6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
                     7 => Box::pin(self.stop_in_flight(payment)).await,
@@ -66,7 +66,7 @@ impl Twins {
         self.desks.iter().for_each(|desk| _ = desk.crash());
     }
 
-    async fn stop_and_retry(&self, payment: &KeptRequest, has_faults: bool) {
+    async fn stop_and_retry(&self, payment: &QueuedRequest, has_faults: bool) {
         use StopKind::{Amendment, Cancellation, CancellationByFile, Hold, MissingApproval, UnseenAmendment};
         let kind =
             self.one_of(&[Hold, Hold, Cancellation, CancellationByFile, Amendment, MissingApproval, UnseenAmendment]);
@@ -85,20 +85,20 @@ impl Twins {
         self.retry_everywhere(payment).await;
         let desk = self.one_of(&[0, 1]);
         self.queue(desk, payment).await;
-        self.change(desk, AUTHORS[1], payment, KeptChange::Release).await;
+        self.change(desk, AUTHOR_TOKENS[1], payment, QueuedChange::Release).await;
         self.expect_unsettled(payment, &format!("after {kind:?}")).await;
         match kind {
             Hold | Cancellation | CancellationByFile | MissingApproval if self.dice.chance(400) => {
                 return self.bypass_desks(desk, payment).await;
             }
             Cancellation | CancellationByFile => return,
-            Hold => drop(self.change(desk, ADMINISTRATOR, payment, KeptChange::Release).await),
+            Hold => drop(self.change(desk, ADMINISTRATOR_TOKEN, payment, QueuedChange::Release).await),
             Amendment | MissingApproval | UnseenAmendment => {
                 if kind != MissingApproval {
-                    self.change(desk, AUTHORS[0], payment, larger(payment)).await;
+                    self.change(desk, AUTHOR_TOKENS[0], payment, larger(payment)).await;
                 }
                 self.look(desk, payment).await;
-                self.change(desk, CHECKER, payment, KeptChange::Approve).await;
+                self.change(desk, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
                 self.fund(Trader::Alice, &payment.reference, 100).await;
             }
         }
@@ -106,7 +106,7 @@ impl Twins {
     }
 
     /// Stops an unfunded payment at the first desk, whose disk is copied just before. Returns when the stop is shared.
-    pub(super) async fn queue_and_stop(&self, payment: &KeptRequest, kind: StopKind) {
+    pub(super) async fn queue_and_stop(&self, payment: &QueuedRequest, kind: StopKind) {
         if matches!(kind, StopKind::MissingApproval | StopKind::UnseenAmendment) {
             self.configure(0, &approval_of_all(payment)).await;
         }
@@ -115,11 +115,11 @@ impl Twins {
         self.desks[0].copy_disk();
         loop {
             let view = match kind {
-                StopKind::Hold => self.change(0, ADMINISTRATOR, payment, KeptChange::Hold).await,
-                StopKind::Cancellation => self.change(0, AUTHORS[0], payment, KeptChange::Cancel).await,
+                StopKind::Hold => self.change(0, ADMINISTRATOR_TOKEN, payment, QueuedChange::Hold).await,
+                StopKind::Cancellation => self.change(0, AUTHOR_TOKENS[0], payment, QueuedChange::Cancel).await,
                 StopKind::CancellationByFile => self.send_row(0, Route::ImmediateFile, payment, "cancelled").await,
                 StopKind::Amendment | StopKind::UnseenAmendment => {
-                    self.change(0, AUTHORS[0], payment, larger(payment)).await
+                    self.change(0, AUTHOR_TOKENS[0], payment, larger(payment)).await
                 }
                 StopKind::MissingApproval => self.send(0, Route::Queued, payment).await,
             };
@@ -129,32 +129,31 @@ impl Twins {
             sleep(RETRY_PAUSE).await;
         }
         if kind == StopKind::UnseenAmendment {
-            let approved = self.change(0, CHECKER, payment, KeptChange::Approve).await;
-            self.check(Property::AsWritten, approved.is_none(), || "an unseen amendment is approved".to_owned());
+            let approved = self.change(0, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
+            self.check(Property::AsInstructed, approved.is_none(), || "an unseen amendment is approved".to_owned());
         }
     }
 
     /// Funds the original payment, and sends it again by random routes.
-    pub(super) async fn retry_everywhere(&self, payment: &KeptRequest) {
+    pub(super) async fn retry_everywhere(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         for desk in [1, 0, 1] {
             self.send(desk, self.one_of(&Route::ALL), payment).await;
             drop(
-                self.call(
-                    desk,
-                    |engine| async move { engine.day().release_after_restore(&*token(ADMINISTRATOR)).await },
-                )
+                self.call(desk, |engine| async move {
+                    engine.day().release_after_restore(&*token(ADMINISTRATOR_TOKEN)).await
+                })
                 .await,
             );
         }
     }
 
-    async fn bypass_desks(&self, desk: usize, payment: &KeptRequest) {
+    async fn bypass_desks(&self, desk: usize, payment: &QueuedRequest) {
         let own = AssetType { issuer: Trader::Alice.party(), ..asset(&payment.reference) };
         self.issue_directly(Trader::Alice, &payment.reference, (own, Trader::Bob, 1)).await;
-        sleep(SETTLING).await;
+        sleep(SETTLEMENT_TIME).await;
         let view = self.look(desk, payment).await;
-        self.check(Property::TrueAnswers, view.as_ref().is_some_and(|view| view.exception.is_some()), || {
+        self.check(Property::CorrectResponses, view.as_ref().is_some_and(|view| view.exception.is_some()), || {
             format!("no exception is reported: {view:?}")
         });
         self.world.tally("a settlement despite a stop is reported");
@@ -162,7 +161,7 @@ impl Twins {
 
     /// Restores the ledger from a backup that predates a stop's marker. The desk that wrote the marker must write it
     /// again.
-    async fn restore_ledger(&self, payment: &KeptRequest) {
+    async fn restore_ledger(&self, payment: &QueuedRequest) {
         let leader = self.venue.present(|era| era.cluster.leaders().first().copied());
         if self.venue.back_up(leader.unwrap_or(1)).await.is_none() {
             return;
@@ -182,11 +181,11 @@ impl Twins {
 
     /// The second desk holds a lease, is suspended while the payment is put on hold, and receives the payment as it
     /// resumes.
-    async fn retry_at_stalled_desk(&self, payment: &KeptRequest) {
+    async fn retry_at_stalled_desk(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 200).await;
         self.send(1, Route::Immediate, &renamed(payment, "W")).await;
         let stalled = self.desks[1].group().filter(seams::TaskGroup::stand_still);
-        let view = self.send(0, Route::Queued, &KeptRequest { hold: true, ..payment.clone() }).await;
+        let view = self.send(0, Route::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await;
         stalled.iter().for_each(seams::TaskGroup::go_on);
         if view.is_some_and(|view| !view.local_only) {
             self.send(1, Route::Immediate, payment).await;
@@ -194,23 +193,23 @@ impl Twins {
         }
     }
 
-    async fn stop_in_flight(&self, payment: &KeptRequest) {
+    async fn stop_in_flight(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         let stop = async {
             sleep(Duration::from_millis(self.dice.between(0..=60))).await;
-            self.send(0, Route::Queued, &KeptRequest { hold: true, ..payment.clone() }).await
+            self.send(0, Route::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await
         };
         let (_, view) = futures::join!(self.send(0, Route::Immediate, payment), stop);
-        if view.is_some_and(|view| view.state == KeptState::OnHold || view.exception.is_some()) {
+        if view.is_some_and(|view| view.state == QueuedState::OnHold || view.exception.is_some()) {
             self.expect_unsettled(payment, "that was in flight").await;
         }
     }
 
-    async fn skew_clock(&self, payment: &KeptRequest) {
+    async fn skew_clock(&self, payment: &QueuedRequest) {
         self.configure(0, &DaySettings::default()).await;
         self.fund(Trader::Alice, &payment.reference, 100).await;
-        let later = KeptRequest { settlement_date: Some(CalendarDay::Third.text()), ..payment.clone() };
-        let waiting = KeptRequest { hold: true, last_day: Some(CalendarDay::Second.text()), ..renamed(payment, "W") };
+        let later = QueuedRequest { settlement_date: Some(CalendarDay::Third.text()), ..payment.clone() };
+        let waiting = QueuedRequest { hold: true, last_day: Some(CalendarDay::Second.text()), ..renamed(payment, "W") };
         self.send(0, Route::Queued, &waiting).await;
         let shift = self.one_of(&[DAY_MILLIS - 1_000, 3 * DAY_MILLIS, -DAY_MILLIS]);
         self.desks[0].shift_clock(shift);
@@ -218,12 +217,12 @@ impl Twins {
         self.expect_unsettled(payment, "under a wrong clock").await;
         self.restart(0, |desk| desk.shift_clock(-shift)).await;
         let state = self.look(0, &waiting).await.map(|view| view.state);
-        self.check(Property::AsWritten, state == Some(KeptState::OnHold), || {
+        self.check(Property::AsInstructed, state == Some(QueuedState::OnHold), || {
             format!("a held instruction is {state:?} after a wrong clock")
         });
     }
 
-    async fn split_payment(&self, payment: &KeptRequest) {
+    async fn split_payment(&self, payment: &QueuedRequest) {
         let settings =
             DaySettings { daily_approval_above: Some(vec![amount(250, &payment.reference)]), ..DaySettings::default() };
         for desk in [0, 1] {
@@ -231,19 +230,19 @@ impl Twins {
         }
         self.fund(Trader::Alice, &payment.reference, 1_000).await;
         let parts = ["A", "B", "C", "D"]
-            .map(|part| KeptRequest { reference: format!("{}-{part}", payment.reference), ..payment.clone() });
+            .map(|part| QueuedRequest { reference: format!("{}-{part}", payment.reference), ..payment.clone() });
         self.send(1, self.one_of(&Route::ALL), &parts[0]).await;
         self.expect_settled(&parts[0].reference, "below the daily threshold").await;
-        sleep(SETTLING).await;
+        sleep(SETTLEMENT_TIME).await;
         join_all(parts[1..].iter().map(|part| self.send(0, self.one_of(&Route::ALL), part))).await;
-        sleep(SETTLING).await;
+        sleep(SETTLEMENT_TIME).await;
         let count = self.settlements_of(&payment.reference);
-        self.check(Property::AsWritten, count == 2, || {
+        self.check(Property::AsInstructed, count == 2, || {
             format!("{count} parts of 100 settle under a daily threshold of 250")
         });
     }
 
-    async fn lose_settings(&self, payment: &KeptRequest) {
+    async fn lose_settings(&self, payment: &QueuedRequest) {
         self.configure(0, &approval_of_all(payment)).await;
         self.fund(Trader::Alice, &payment.reference, 100).await;
         for file in [INSTRUCTIONS_FILE, "settings.copy", INSTRUCTIONS_FILE] {
@@ -255,10 +254,10 @@ impl Twins {
 
     /// Funds a swap's cash leg, which a later payment is also waiting for, before its securities leg. The swap must
     /// still settle.
-    async fn fund_legs_in_turn(&self, payment: &KeptRequest) {
+    async fn fund_legs_in_turn(&self, payment: &QueuedRequest) {
         let security = self.new_payment().await;
-        let swap = KeptRequest {
-            action: KeptAction::Swap,
+        let swap = QueuedRequest {
+            action: QueuedAction::Swap,
             counterparty: Some("carol".to_owned()),
             receive: Some(security.deliver),
             ..renamed(payment, "S")
@@ -267,12 +266,12 @@ impl Twins {
             self.send(0, Route::Queued, request).await;
         }
         self.fund(Trader::Alice, &payment.reference, 100).await;
-        sleep(SETTLING).await;
+        sleep(SETTLEMENT_TIME).await;
         self.fund(Trader::Carol, &security.reference, 100).await;
         self.expect_settled(&swap.reference, "although both legs have arrived").await;
     }
 
-    pub(super) async fn queue(&self, desk: usize, payment: &KeptRequest) -> KeptView {
+    pub(super) async fn queue(&self, desk: usize, payment: &QueuedRequest) -> QueuedView {
         loop {
             let route = self.one_of(&[Route::Queued, Route::QueuedFile]);
             if let Some(view) = self.send(desk, route, payment).await {
@@ -287,9 +286,9 @@ impl Twins {
         }
     }
 
-    pub(super) async fn expect_unsettled(&self, payment: &KeptRequest, when: &str) {
-        sleep(SETTLING).await;
-        self.check(Property::AsWritten, self.settlements_of(&payment.reference) == 0, || {
+    pub(super) async fn expect_unsettled(&self, payment: &QueuedRequest, when: &str) {
+        sleep(SETTLEMENT_TIME).await;
+        self.check(Property::AsInstructed, self.settlements_of(&payment.reference) == 0, || {
             format!("a stopped payment settles {when}: {}", payment.reference)
         });
         self.world.tally("a stopped payment stays unsettled");
@@ -309,15 +308,15 @@ impl Twins {
     }
 }
 
-pub(super) fn renamed(payment: &KeptRequest, prefix: &str) -> KeptRequest {
-    KeptRequest { reference: format!("{prefix}{}", payment.reference), ..payment.clone() }
+pub(super) fn renamed(payment: &QueuedRequest, prefix: &str) -> QueuedRequest {
+    QueuedRequest { reference: format!("{prefix}{}", payment.reference), ..payment.clone() }
 }
 
 /// Returns an amendment that raises the amount above the funds that the payer will receive.
-fn larger(payment: &KeptRequest) -> KeptChange {
-    KeptChange::Amend(Box::new(Amendment { deliver: Some(amount(200, &payment.reference)), ..Amendment::default() }))
+fn larger(payment: &QueuedRequest) -> QueuedChange {
+    QueuedChange::Amend(Box::new(Amendment { deliver: Some(amount(200, &payment.reference)), ..Amendment::default() }))
 }
 
-fn approval_of_all(payment: &KeptRequest) -> DaySettings {
+fn approval_of_all(payment: &QueuedRequest) -> DaySettings {
     DaySettings { approval_above: Some(vec![amount(1, &payment.reference)]), ..DaySettings::default() }
 }

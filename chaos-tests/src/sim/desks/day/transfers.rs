@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use ledger::{AssetType, Body, Command, Contract, Intent, Leg, LogTime, Party};
 
 /// Balance changes in minor units, by party and asset. Zero entries are omitted.
-pub(super) type Changes = BTreeMap<(Party, AssetType), i128>;
+pub(super) type BalanceChanges = BTreeMap<(Party, AssetType), i128>;
 
-pub(super) fn add(changes: &mut Changes, account: (Party, AssetType), units: i128) {
+pub(super) fn add(changes: &mut BalanceChanges, account: (Party, AssetType), units: i128) {
     let sum = changes.remove(&account).unwrap_or_default() + units;
     changes.extend((sum != 0).then_some((account, sum)));
 }
 
-pub(super) fn add_leg(changes: &mut Changes, [payer, receiver]: [Party; 2], asset: AssetType, units: i128) {
+pub(super) fn add_leg(changes: &mut BalanceChanges, [payer, receiver]: [Party; 2], asset: AssetType, units: i128) {
     add(changes, (payer, asset), -units);
     add(changes, (receiver, asset), units);
 }
 
-pub(super) fn of_legs<'a>(legs: impl IntoIterator<Item = &'a Leg>) -> Changes {
-    let mut changes = Changes::new();
+pub(super) fn of_legs<'a>(legs: impl IntoIterator<Item = &'a Leg>) -> BalanceChanges {
+    let mut changes = BalanceChanges::new();
     for leg in legs {
         add_leg(&mut changes, [leg.payer, leg.receiver], leg.asset, leg.quantity.minor_units());
     }
@@ -31,14 +31,14 @@ pub(super) struct Transfer {
     pub(super) batch: u64,
     pub(super) time: LogTime,
     /// The changes to the parties' total balances, including locked funds.
-    pub(super) held: Changes,
+    pub(super) held: BalanceChanges,
     /// The changes to the parties' locked balances.
-    pub(super) locked: Changes,
+    pub(super) locked: BalanceChanges,
 }
 
 impl Transfer {
     pub(super) fn of(batch: u64, time: LogTime, body: &Body) -> Self {
-        let (mut held, mut locked) = (Changes::new(), Changes::new());
+        let (mut held, mut locked) = (BalanceChanges::new(), BalanceChanges::new());
         match &body.intent {
             Intent::Movements(movements) => {
                 let consumed = movements.inputs.iter().map(|input| (-1, &input.contract));
@@ -69,6 +69,6 @@ pub(super) fn balance<'a>(
     transfers: impl IntoIterator<Item = &'a Transfer>,
     account: (Party, AssetType),
 ) -> (i128, i128) {
-    let of = |changes: &Changes| changes.get(&account).copied().unwrap_or_default();
+    let of = |changes: &BalanceChanges| changes.get(&account).copied().unwrap_or_default();
     transfers.into_iter().fold((0, 0), |(held, locked), it| (held + of(&it.held), locked + of(&it.locked)))
 }

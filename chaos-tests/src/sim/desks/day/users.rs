@@ -4,25 +4,27 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::{Account, Outcome};
-use desk_engine::{Caller, Engine, EngineError, HoldLevel, Instruction, KeptName, KeptRequest, KeptView, Sight};
+use desk_engine::{
+    Caller, Engine, EngineError, HoldLevel, Instruction, QueuedName, QueuedRequest, QueuedView, Visibility,
+};
 use ledger::{Leg, Party, Quantity, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::time::sleep;
 
 use super::model::DayModel;
-use super::requests::{Amount, DayStep, HOUSE, Written, reference};
+use super::requests::{Amount, DayStep, IN_HOUSE_TRADERS, InstructionSpec, reference};
 use crate::check::Property;
-use crate::rng::{Dice, lock};
+use crate::rng::{SeededRng, lock};
 use crate::sim::desks::hosts::DeskHost;
 use crate::sim::desks::orders::{Trader, asset};
 use crate::sim::world::{Simulation, TraceEvent};
 
 /// The tokens that write instructions.
-pub(super) const AUTHORS: [&str; 2] = ["trading", "operations"];
+pub(super) const AUTHOR_TOKENS: [&str; 2] = ["trading", "operations"];
 /// A token that only approves.
-pub(super) const CHECKER: &str = "checker";
+pub(super) const APPROVER_TOKEN: &str = "checker";
 /// The only token with the right `administer`.
-pub(super) const ADMINISTRATOR: &str = "admin";
+pub(super) const ADMINISTRATOR_TOKEN: &str = "admin";
 /// The pause before a call is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 
@@ -35,10 +37,10 @@ impl Caller for NamedCaller {
         Ok(())
     }
 
-    fn record_refusal(&self, _request: &KeptRequest, _error: &EngineError) {}
+    fn record_refusal(&self, _request: &QueuedRequest, _error: &EngineError) {}
 
-    fn sight(&self) -> Sight {
-        Sight::ALL
+    fn sight(&self) -> Visibility {
+        Visibility::ALL
     }
 
     fn name(&self) -> &str {
@@ -50,7 +52,7 @@ impl Caller for NamedCaller {
     }
 
     fn hold_level(&self) -> HoldLevel {
-        if self.0 == ADMINISTRATOR { HoldLevel::Administrator } else { HoldLevel::Party }
+        if self.0 == ADMINISTRATOR_TOKEN { HoldLevel::Administrator } else { HoldLevel::Party }
     }
 
     fn still_valid(&self) -> Result<(), Problem> {
@@ -70,9 +72,9 @@ impl Caller for NamedCaller {
 
 /// The simulated desk users of all firms. Clones share the model.
 #[derive(Debug, Clone)]
-pub(super) struct Clerks {
+pub(super) struct DeskUsers {
     pub(super) world: Simulation,
-    pub(super) dice: Dice,
+    pub(super) dice: SeededRng,
     /// The desk of the in-house traders, followed by Bob's desk.
     pub(super) desks: [DeskHost; 2],
     /// The machine on which the bank uses the SDK directly.
@@ -82,7 +84,7 @@ pub(super) struct Clerks {
     pub(super) model: Arc<Mutex<DayModel>>,
 }
 
-impl Clerks {
+impl DeskUsers {
     /// Locks the model and updates it with the ledger's new batches.
     pub(super) fn model(&self) -> MutexGuard<'_, DayModel> {
         let mut model = lock(&self.model);
@@ -91,22 +93,22 @@ impl Clerks {
     }
 
     pub(super) fn desk_of(&self, trader: Trader) -> &DeskHost {
-        &self.desks[usize::from(!HOUSE.contains(&trader))]
+        &self.desks[usize::from(!IN_HOUSE_TRADERS.contains(&trader))]
     }
 
     pub(super) fn author(&self) -> &'static str {
-        AUTHORS[usize::from(self.dice.chance(300))]
+        AUTHOR_TOKENS[usize::from(self.dice.chance(300))]
     }
 
     /// Adds an instruction to the model without sending it, and returns its number.
-    pub(super) fn draft(&self, written: Written) -> usize {
+    pub(super) fn draft(&self, written: InstructionSpec) -> usize {
         self.model().add(written, self.desk_of(written.party).clone())
     }
 
     /// Sends a new instruction repeatedly until its desk has queued it.
     pub(super) async fn keep(&self, number: usize) {
         let written = self.model().dossiers[number].first;
-        while self.send(number, DayStep::Keep { written, hold: false }, self.author()).await != Some(true) {
+        while self.send(number, DayStep::Queue { written, hold: false }, self.author()).await != Some(true) {
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -125,7 +127,7 @@ impl Clerks {
         let answer = desk.ask(|engine| carry_out(engine, token, (number, name), step, is_impatient)).await;
         let told = answer.as_ref().map(|answer| answer.as_ref().map(|view| (view.state, &view.reason)));
         self.world.record(&TraceEvent::Note(&format!("instruction {number}: {told:?}")));
-        let may_withdraw = !matches!(step, DayStep::Keep { .. } | DayStep::Release | DayStep::Approve);
+        let may_withdraw = !matches!(step, DayStep::Queue { .. } | DayStep::Release | DayStep::Approve);
         self.model().dossiers[number].has_interrupted_change |= answer.is_none() && may_withdraw;
         let (answer, mut model) = (answer?, self.model());
         match &answer {
@@ -140,7 +142,7 @@ impl Clerks {
     /// response.
     pub(super) async fn look(&self, number: usize) -> Option<()> {
         let ((desk, name), start) = (self.desk_and_name(number), self.model().call_start(number));
-        match desk.ask(|engine| async move { engine.day().get(&Sight::ALL, &name).await }).await? {
+        match desk.ask(|engine| async move { engine.day().get(&Visibility::ALL, &name).await }).await? {
             Ok(view) => {
                 self.world
                     .record(&TraceEvent::Note(&format!("instruction {number} is {:?}: {}", view.state, view.reason)));
@@ -155,11 +157,11 @@ impl Clerks {
     /// Sends a different instruction under the reference of a queued instruction, and checks that the desk refuses it.
     pub(super) async fn reuse_reference(&self, number: usize) -> Option<()> {
         let first = Some(&self.model().dossiers[number]).filter(|it| !it.possible.contains(&None))?.first;
-        let request = Written { deliver: first.deliver.plus(7_777), ..first }.request(number, false);
+        let request = InstructionSpec { deliver: first.deliver.plus(7_777), ..first }.request(number, false);
         let caller: Arc<dyn Caller> = Arc::new(NamedCaller(self.author()));
         let answer =
             self.desk_of(first.party).ask(|engine| async move { engine.day().keep(&caller, request).await }).await?;
-        self.model().check(Property::Once, answer.is_err(), || format!("a reference is taken again: {answer:?}"));
+        self.model().check(Property::AtMostOnce, answer.is_err(), || format!("a reference is taken again: {answer:?}"));
         Some(())
     }
 
@@ -184,11 +186,11 @@ impl Clerks {
         }
     }
 
-    fn desk_and_name(&self, number: usize) -> (&DeskHost, KeptName) {
+    fn desk_and_name(&self, number: usize) -> (&DeskHost, QueuedName) {
         let party = self.model().dossiers[number].first.party;
         (
             self.desk_of(party),
-            KeptName { reference: reference(number), party: Some(party.name().to_owned()), version: None },
+            QueuedName { reference: reference(number), party: Some(party.name().to_owned()), version: None },
         )
     }
 }
@@ -198,15 +200,15 @@ impl Clerks {
 async fn carry_out(
     engine: Arc<Engine>,
     token: &'static str,
-    (number, name): (usize, KeptName),
+    (number, name): (usize, QueuedName),
     step: DayStep,
     is_impatient: bool,
-) -> Result<KeptView, EngineError> {
+) -> Result<QueuedView, EngineError> {
     let (day, caller): (_, Arc<dyn Caller>) = (engine.day(), Arc::new(NamedCaller(token)));
     if step == DayStep::Approve {
-        day.note_seen(&*caller, &[day.get(&Sight::ALL, &name).await?]);
+        day.note_seen(&*caller, &[day.get(&Visibility::ALL, &name).await?]);
     }
-    let DayStep::Keep { written, hold } = step else {
+    let DayStep::Queue { written, hold } = step else {
         return Box::pin(day.change(&caller, name, step.change().expect("every other step is a change"))).await;
     };
     let keep = || Box::pin(day.keep(&caller, written.request(number, hold)));

@@ -14,7 +14,7 @@ use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::disk::Corruption;
 
-pub(super) const CONTENT: &str = "content";
+pub(super) const CONTENT_FILE: &str = "content";
 const TRAILER_BYTES: usize = 32;
 
 /// A copy of all rows at one time.
@@ -52,7 +52,7 @@ fn corruption_in(content: &[u8]) -> Option<Corruption> {
 impl SimSnapshot {
     pub(super) fn new(label: Bytes, content: Bytes, hash: blake3::Hash) -> Self {
         let length = u64::try_from(content.len()).expect("lengths fit in 64 bits");
-        let file = FileEntry::new(CONTENT, length, hash).expect("the name is plain");
+        let file = FileEntry::new(CONTENT_FILE, length, hash).expect("the name is plain");
         let manifest = Manifest::new(label, vec![file]).expect("there is one file");
         Self { manifest, content: Mutex::new(content), is_discarded: AtomicBool::new(false) }
     }
@@ -86,7 +86,7 @@ impl SnapshotSource for SimSnapshot {
     }
 
     fn read(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
-        if file != CONTENT {
+        if file != CONTENT_FILE {
             return Err(StorageFault::SnapshotMismatch { detail: format!("there is no file {file}") });
         }
         let content = self.content();
@@ -148,7 +148,7 @@ impl SnapshotSink for SimSnapshotSink {
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        let content = self.files.get(CONTENT).ok_or_else(|| self.medium.mismatch("no content"))?;
+        let content = self.files.get(CONTENT_FILE).ok_or_else(|| self.medium.mismatch("no content"))?;
         let (mut restored, corruption) = decode(content).ok_or_else(|| self.medium.mismatch("unreadable content"))?;
         if corruption.is_some() {
             self.medium

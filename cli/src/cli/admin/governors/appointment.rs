@@ -11,9 +11,9 @@ use crate::cli::endpoints::Endpoints;
 
 /// The progress of appointing the first governors.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::cli) enum Appointment {
+pub(in crate::cli) enum AppointmentStatus {
     /// The change file needs `missing` more signatures. Governors confirm the fingerprint before they sign.
-    Unsigned { missing: u16, fingerprint: String },
+    AwaitingSignatures { missing: u16, fingerprint: String },
     /// The governors are appointed on the ledger.
     InEffect,
 }
@@ -26,7 +26,7 @@ pub(in crate::cli) async fn appoint(
     path: &Path,
     governors: &Quorum,
     certificates: u16,
-) -> Result<Appointment, Problem> {
+) -> Result<AppointmentStatus, Problem> {
     let mut wanted = status.settings.clone();
     (wanted.governors, wanted.validators.required) = (governors.clone(), certificates);
     let is_current =
@@ -52,8 +52,8 @@ pub(in crate::cli) async fn appoint(
     };
     if let Some(missing) = description::missing_signatures(&file.signed).first() {
         let fingerprint = description::fingerprint(&file.signed.change);
-        return Ok(Appointment::Unsigned { missing: missing.required, fingerprint });
+        return Ok(AppointmentStatus::AwaitingSignatures { missing: missing.required, fingerprint });
     }
     submit(endpoints, &SubmitArguments { file: path.to_owned(), allow_stop: true }).await?;
-    Ok(Appointment::InEffect)
+    Ok(AppointmentStatus::InEffect)
 }

@@ -21,13 +21,13 @@ use crate::cli::text::CommandOutput;
 
 /// The first line of a change file, which ends with the format version. Governors' machines are rarely upgraded, so any
 /// change to the wording needs a new version.
-const BEGIN: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
+const BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-1-----";
 /// The first line of a version 2 file. Version 2 adds the wording for private ledgers, and is used only for those
 /// ledgers.
-const BEGIN_PRIVATE: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
-const BEGIN_OF_ANY_VERSION: &str = "-----BEGIN-SERIATIM-CHANGE-";
-const DATA: &str = "-----SIGNED-DATA-----";
-const END: &str = "-----END-SERIATIM-CHANGE-----";
+const PRIVATE_BEGIN_MARKER: &str = "-----BEGIN-SERIATIM-CHANGE-2-----";
+const BEGIN_MARKER_PREFIX: &str = "-----BEGIN-SERIATIM-CHANGE-";
+const DATA_MARKER: &str = "-----SIGNED-DATA-----";
+const END_MARKER: &str = "-----END-SERIATIM-CHANGE-----";
 /// The number of bytes per line of hexadecimal data. Email clients do not rewrap lines of 64 digits.
 const LINE_BYTES: usize = 32;
 /// The maximum size of a change file, which is several times that of the largest change in UTF-16.
@@ -53,7 +53,9 @@ impl ChangeFile {
         match std::fs::metadata(path) {
             Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
             Err(fault) => return Err(unusable(path, fault)),
-            Ok(found) if !found.is_file() || found.len() > FILE_BYTES_MAX => return Err(unusable(path, NO_CHANGE)),
+            Ok(found) if !found.is_file() || found.len() > FILE_BYTES_MAX => {
+                return Err(unusable(path, NOT_A_CHANGE_FILE));
+            }
             Ok(found) if found.len() == 0 => return Ok(None),
             Ok(_) => {}
         }
@@ -67,8 +69,8 @@ impl ChangeFile {
 
     pub(super) fn text(&self) -> String {
         let data: Vec<String> = canonical_bytes(&self.signed).chunks(LINE_BYTES).map(hex::encode).collect();
-        let begin = if self.signed.change.after.is_private { BEGIN_PRIVATE } else { BEGIN };
-        format!("{begin}\n{}\n\n{DATA}\n{}\n{END}\n", self.words(), data.join("\n"))
+        let begin = if self.signed.change.after.is_private { PRIVATE_BEGIN_MARKER } else { BEGIN_MARKER };
+        format!("{begin}\n{}\n\n{DATA_MARKER}\n{}\n{END_MARKER}\n", self.words(), data.join("\n"))
     }
 
     pub(super) fn words(&self) -> String {
@@ -79,33 +81,36 @@ impl ChangeFile {
     /// key.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let found = split(text);
-        let Some(begin) = found.iter().position(|(_, word)| word.starts_with(BEGIN_OF_ANY_VERSION)) else {
-            return Err(NO_CHANGE.to_owned());
+        let Some(begin) = found.iter().position(|(_, word)| word.starts_with(BEGIN_MARKER_PREFIX)) else {
+            return Err(NOT_A_CHANGE_FILE.to_owned());
         };
         let first = found[begin].1;
-        if ![BEGIN, BEGIN_PRIVATE].contains(&first) {
+        if ![BEGIN_MARKER, PRIVATE_BEGIN_MARKER].contains(&first) {
             return Err(
                 "this binary does not support the file's format version: use the release that prepared the file"
                     .to_owned(),
             );
         }
         let place = |marker: &str| found.iter().position(|(_, word)| *word == marker);
-        let Some((data, end)) = place(DATA).zip(place(END)).filter(|(data, end)| begin < *data && data < end) else {
-            return Err(format!("the file is truncated, or the line {DATA} is missing: {AGAIN}"));
+        let Some((data, end)) =
+            place(DATA_MARKER).zip(place(END_MARKER)).filter(|(data, end)| begin < *data && data < end)
+        else {
+            return Err(format!("the file is truncated, or the line {DATA_MARKER} is missing: {CORRUPT_FILE_ADVICE}"));
         };
         if let Some((line, _)) = found[..begin].iter().chain(&found[end + 1..]).next() {
             return Err(format!(
                 "line {line} is not part of the change, and signatures do not cover it: keep only the lines from \
-                 {first} to {END}"
+                 {first} to {END_MARKER}"
             ));
         }
         let digits: String = found[data + 1..end].iter().map(|(_, word)| *word).collect();
         let signed = hex::decode(digits).ok().and_then(|bytes| SignedChange::try_from_slice(&bytes).ok());
-        let signed = signed.ok_or_else(|| format!("the data after {DATA} is corrupt: {AGAIN}"))?;
+        let signed = signed.ok_or_else(|| format!("the data after {DATA_MARKER} is corrupt: {CORRUPT_FILE_ADVICE}"))?;
         let said = &found[begin + 1..data];
         let ledger = said.get(1).and_then(|(_, name)| unescaped(name));
         let ledger = ledger.filter(|name| ClusterId::of_name(name) == signed.change.cluster);
-        let ledger = ledger.ok_or_else(|| format!("the ledger name does not match the signed data: {ALTERED}"))?;
+        let ledger =
+            ledger.ok_or_else(|| format!("the ledger name does not match the signed data: {ALTERED_FILE_ADVICE}"))?;
         let file = Self { ledger, signed };
         compare(said, &file.words(), found[data].0)?;
         file.check_signed_data().map_err(|fault| fault.to_string())?;
@@ -147,9 +152,9 @@ impl ChangeFile {
     }
 }
 
-const NO_CHANGE: &str = "not a change file written by `seriatim admin … --prepare`. The file was not modified";
-const AGAIN: &str = "get the file again from whoever prepared it";
-const ALTERED: &str = "the file was altered. Do not sign it, and find out who altered it";
+const NOT_A_CHANGE_FILE: &str = "not a change file written by `seriatim admin … --prepare`. The file was not modified";
+const CORRUPT_FILE_ADVICE: &str = "get the file again from whoever prepared it";
+const ALTERED_FILE_ADVICE: &str = "the file was altered. Do not sign it, and find out who altered it";
 
 pub(super) fn unusable(path: &Path, why: impl std::fmt::Display) -> Problem {
     Problem::new(ProblemKind::BadRequest, format!("{}: {why}", path.display()))
@@ -179,7 +184,7 @@ fn compare(said: &[(usize, &str)], words: &str, last_line: usize) -> Result<(), 
         text => client::quoted_text(&text.chars().take(QUOTED_CHARACTERS_MAX).collect::<String>()),
     };
     Err(format!(
-        "line {} reads {}, but the signed data means {}: {ALTERED}",
+        "line {} reads {}, but the signed data means {}: {ALTERED_FILE_ADVICE}",
         said.get(equal).map_or(last_line, |(line, _)| *line),
         quote(said[equal..].iter().take(QUOTED_WORDS).map(|(_, word)| *word).collect()),
         quote(expected[equal..].iter().take(QUOTED_WORDS).copied().collect()),

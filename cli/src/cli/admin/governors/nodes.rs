@@ -18,7 +18,7 @@ use crate::cli::endpoints::{Endpoints, LedgerConnection, ask_one};
 
 /// How long a newly started node may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-const START_PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout for fetching a node's cluster information. A node that is being replaced may be frozen.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a node to reach its `--validators`. This exceeds the node's pause between two connection
@@ -109,7 +109,7 @@ pub(super) async fn key_of(
                 if std::mem::take(&mut is_first) {
                     eprintln!("waiting for node {node} at {known_address}");
                 }
-                sleep(START_PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     };
@@ -216,7 +216,7 @@ pub(super) async fn refuse_stop(
                 client::visible_text(&silent.address)
             );
         }
-        sleep(START_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

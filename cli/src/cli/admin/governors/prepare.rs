@@ -20,7 +20,7 @@ use crate::cli::text::CommandOutput;
 
 /// The options of every command whose change governors have to sign.
 #[derive(Debug, Args)]
-pub(in crate::cli::admin) struct Preparation {
+pub(in crate::cli::admin) struct PrepareOptions {
     /// Write the change to this file for the governors to sign, instead of applying it. If the file already contains an
     /// unsigned change, the two are combined
     #[arg(long, value_name = "FILE")]

@@ -15,13 +15,13 @@ use crate::cli::admin::status::is_repairing;
 use crate::cli::endpoints::{Endpoints, LedgerConnection};
 use crate::cli::text::CommandOutput;
 
-const STOLEN_KEYS: &str = "stolen keys that it takes to move others' funds";
+const STOLEN_KEYS_LABEL: &str = "stolen keys that it takes to move others' funds";
 
 /// Builds the governance section of the status. The JSON has the fields `stolen_keys_needed`, `governance`,
 /// `fingerprint` and `member_steps`.
 pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
     let without_settings = |text: String, needed: Option<u16>| CommandOutput {
-        text: format!("{STOLEN_KEYS}: {text}"),
+        text: format!("{STOLEN_KEYS_LABEL}: {text}"),
         json: json!({ "stolen_keys_needed": needed, "governance": null, "fingerprint": null, "member_steps": [] }),
     };
     if is_repairing(node) {
@@ -55,7 +55,7 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
         (_, 1) => ". To increase this, prepare `seriatim admin require-certificates 2`",
         _ => "",
     };
-    let mut text = format!("{STOLEN_KEYS}: {needed}{advice}");
+    let mut text = format!("{STOLEN_KEYS_LABEL}: {needed}{advice}");
     if settings.has_governors() {
         let (count, required, changes) = (governors.keys.len(), governors.required, status.changes);
         text.push_str(&format!("\ngovernors: {count} keys, {required} must sign; signed changes so far: {changes}"));

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{ClusterView, head_of};
 use crate::cli::text::columns;
 
-const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+const SPARKLINE_BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Crops `text` to the terminal size, and adds the escape codes that redraw the screen from the top. No terminal mode
 /// is changed, so an interruption leaves nothing to restore.
@@ -68,8 +68,11 @@ impl ClusterView {
 
     fn throughput(&self) -> Option<String> {
         let peak = self.rates.iter().copied().max()?.max(1);
-        let chart: String =
-            self.rates.iter().filter_map(|rate| BARS.get(usize::try_from((rate * 7).div_ceil(peak)).ok()?)).collect();
+        let chart: String = self
+            .rates
+            .iter()
+            .filter_map(|rate| SPARKLINE_BARS.get(usize::try_from((rate * 7).div_ceil(peak)).ok()?))
+            .collect();
         Some(format!("{} transactions/s  {chart}", self.rates.back()?))
     }
 

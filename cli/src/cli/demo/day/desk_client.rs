@@ -49,7 +49,7 @@ impl DeskClient {
         loop {
             let request = Request::builder().method(&method).uri(format!("/v1/{path}"));
             let request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.token));
-            let why = match send(ServerTrust::Anybody, &self.address, request.body(Full::from(body.clone()))?).await {
+            let why = match send(ServerTrust::Plaintext, &self.address, request.body(Full::from(body.clone()))?).await {
                 Ok((status, answer)) => {
                     let answer: Value = serde_json::from_slice(&answer)?;
                     let mut problems = answer.as_array().into_iter().flatten().filter_map(|item| item.get("problem"));

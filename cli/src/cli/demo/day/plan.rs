@@ -16,17 +16,17 @@ pub(super) const ASSETS: [(&str, &str, u8); 4] = [
     ("SHARE", "Example share", 0),
 ];
 /// The number of firms, at the end of `FIRMS`, that receive no funds at noon.
-const SHORT_FIRMS: usize = 2;
+const UNDERFUNDED_FIRMS: usize = 2;
 /// The largest cash difference, in cents, at which the two sides of a trade still match.
-const TOLERANCE: i128 = 2_500;
-const APPROVAL_ABOVE: i128 = 100_000_000;
+const MATCHING_TOLERANCE_CENTS: i128 = 2_500;
+const APPROVAL_THRESHOLD_CENTS: i128 = 100_000_000;
 
 /// A firm's index in `FIRMS`, and an asset's index in `ASSETS`.
 pub(super) type Holding = (usize, usize);
 
 /// A special case that affects the matching or settlement of a trade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Twist {
+pub(super) enum SpecialCase {
     /// The buyer's cash amount is lower than the seller's by this many cents.
     CashDiffers(i128),
     DueLater,
@@ -43,7 +43,7 @@ pub(super) struct PlannedTrade {
     quantity: i128,
     /// The seller's amount, in cents.
     cash: i128,
-    twist: Option<Twist>,
+    twist: Option<SpecialCase>,
 }
 
 impl PlannedTrade {
@@ -55,7 +55,8 @@ impl PlannedTrade {
 
     /// Whether the trade can settle today, given sufficient funds.
     pub(super) fn may_settle(&self) -> bool {
-        self.twist.is_none_or(|twist| matches!(twist, Twist::CashDiffers(cents) if cents <= TOLERANCE))
+        self.twist
+            .is_none_or(|twist| matches!(twist, SpecialCase::CashDiffers(cents) if cents <= MATCHING_TOLERANCE_CENTS))
     }
 
     pub(super) fn changes(&self) -> [(Holding, i128); 4] {
@@ -85,12 +86,12 @@ impl DayPlan {
     pub(super) fn funds(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
         let share = move |(holding, lacking): (&Holding, &i128)| match lacking * 3 / 10 {
             morning if !is_noon => (*holding, morning),
-            morning => (*holding, if holding.0 < FIRMS.len() - SHORT_FIRMS { lacking - morning } else { 0 }),
+            morning => (*holding, if holding.0 < FIRMS.len() - UNDERFUNDED_FIRMS { lacking - morning } else { 0 }),
         };
         // Split each amount into parts that are small enough to need no approval.
         let parts = |(holding, quantity): (Holding, i128)| {
-            let left = std::iter::successors(Some(quantity), |left| Some(left - APPROVAL_ABOVE));
-            left.take_while(|left| *left > 0).map(move |left| (holding, left.min(APPROVAL_ABOVE)))
+            let left = std::iter::successors(Some(quantity), |left| Some(left - APPROVAL_THRESHOLD_CENTS));
+            left.take_while(|left| *left > 0).map(move |left| (holding, left.min(APPROVAL_THRESHOLD_CENTS)))
         };
         self.shortfalls.iter().map(share).flat_map(parts)
     }
@@ -112,18 +113,18 @@ impl DayPlan {
     pub(super) fn sides(&self, later_date: &str) -> Vec<Value> {
         let mut sides = Vec::new();
         for trade in &self.trades {
-            let less = if let Some(Twist::CashDiffers(cents)) = trade.twist { cents } else { 0 };
+            let less = if let Some(SpecialCase::CashDiffers(cents)) = trade.twist { cents } else { 0 };
             let (security, [buyers, sellers]) = (amount(trade.security, trade.quantity), trade.references());
             let side = |reference, [party, other]: [usize; 2], deliver: &str, receive: &str| {
                 json!({
                     "action": "trade", "reference": reference, "party": FIRMS[party], "counterparty": FIRMS[other],
                     "deliver": deliver, "receive": receive, "common_reference": format!("TRADE-{}", trade.number),
-                    "settlement_date": (trade.twist == Some(Twist::DueLater)).then_some(later_date),
+                    "settlement_date": (trade.twist == Some(SpecialCase::DueLater)).then_some(later_date),
                 })
             };
             let purchase = side(buyers, [trade.buyer, trade.seller], &amount(0, trade.cash - less), &security);
             let mut sale = side(sellers, [trade.seller, trade.buyer], &security, &amount(0, trade.cash));
-            sale["hold"] = (trade.twist == Some(Twist::SellerHolds)).into();
+            sale["hold"] = (trade.twist == Some(SpecialCase::SellerHolds)).into();
             sides.extend([(trade.number, purchase), (trade.number + 40, sale)]);
         }
         sides.sort_by_key(|(place, _)| *place);
@@ -135,16 +136,16 @@ fn trade(number: u16, seed: u64) -> PlannedTrade {
     let drawn = blake3::hash(&[&seed.to_le_bytes()[..], &number.to_le_bytes()].concat());
     let [buyer, seller, security, lots, cents, ..] = *drawn.as_bytes();
     let twist = match number % 100 {
-        11 | 61 => Some(Twist::CashDiffers(1_250)),
-        23 => Some(Twist::CashDiffers(9_000)),
-        37 | 87 => Some(Twist::DueLater),
-        _ if number % 250 == 49 => Some(Twist::SellerHolds),
-        _ if number % 250 == 73 => Some(Twist::NeedsApproval),
+        11 | 61 => Some(SpecialCase::CashDiffers(1_250)),
+        23 => Some(SpecialCase::CashDiffers(9_000)),
+        37 | 87 => Some(SpecialCase::DueLater),
+        _ if number % 250 == 49 => Some(SpecialCase::SellerHolds),
+        _ if number % 250 == 73 => Some(SpecialCase::NeedsApproval),
         _ => None,
     };
     let (buyer, security) = (usize::from(buyer) % FIRMS.len(), 1 + usize::from(security) % (ASSETS.len() - 1));
     let seller = (buyer + 1 + usize::from(seller) % (FIRMS.len() - 1)) % FIRMS.len();
-    let quantity = if twist == Some(Twist::NeedsApproval) { 25_000 } else { 10 * (1 + i128::from(lots)) };
+    let quantity = if twist == Some(SpecialCase::NeedsApproval) { 25_000 } else { 10 * (1 + i128::from(lots)) };
     let cash = quantity * ([10_150, 9_625, 4_780][security - 1] + i128::from(cents % 64));
     PlannedTrade { number, buyer, seller, security, quantity, cash, twist }
 }
@@ -155,6 +156,6 @@ pub(super) fn amount(asset: usize, minor_units: i128) -> String {
 }
 
 pub(super) fn settings() -> Value {
-    let tolerances = FIRMS.map(|party| json!({ "party": party, "amount": amount(0, TOLERANCE) }));
-    json!({ "approval_above": [amount(0, APPROVAL_ABOVE)], "tolerances": tolerances })
+    let tolerances = FIRMS.map(|party| json!({ "party": party, "amount": amount(0, MATCHING_TOLERANCE_CENTS) }));
+    json!({ "approval_above": [amount(0, APPROVAL_THRESHOLD_CENTS)], "tolerances": tolerances })
 }

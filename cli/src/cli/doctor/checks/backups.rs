@@ -9,10 +9,11 @@ use proto::convert::batch_set;
 use proto::wire;
 
 use super::{Check, ClusterState, Evidence, Outcome, condition_remedy, seconds};
-use crate::cli::doctor::repository::RepositoryReading;
+use crate::cli::doctor::repository::RepositoryInspection;
 
-const START: &str = "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
-const FIX_BACKUP: &str = "follow the remedy under `backup`";
+const START_BACKUP_REMEDY: &str =
+    "start the backup container, pod or unit, or read its log (docs/runbooks/backup-and-restore.md)";
+const FIX_BACKUP_REMEDY: &str = "follow the remedy under `backup`";
 
 /// Selects the most relevant backup report. A running process is preferred, then the archive over other repositories,
 /// then the most recent backup.
@@ -34,9 +35,9 @@ fn is_running(report: &wire::BackupReport) -> bool {
 /// Returns the repository's current contents, and a label for the source of that information.
 fn contents<'a>(evidence: &Evidence<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
     match evidence.repository {
-        RepositoryReading::Read(contents) => Some((contents, "read from the repository")),
-        RepositoryReading::Unusable(_) => None,
-        RepositoryReading::Inaccessible => {
+        RepositoryInspection::Read(contents) => Some((contents, "read from the repository")),
+        RepositoryInspection::Unusable(_) => None,
+        RepositoryInspection::Inaccessible => {
             let report = backup_report(evidence.state).filter(|report| is_recent(report))?;
             Some((report.repository.as_ref()?, "reported by the backup process"))
         }
@@ -54,11 +55,13 @@ pub(super) fn backup(evidence: &Evidence<'_>) -> Outcome {
         None => "no backup is known".to_owned(),
     });
     match report.map(|report| (report, &report.health)) {
-        None => outcome.add("no backup process has reported to the nodes since they started", START),
-        Some((_, None)) => outcome.add("backups are not continuous, because the last run used --once", START),
+        None => outcome.add("no backup process has reported to the nodes since they started", START_BACKUP_REMEDY),
+        Some((_, None)) => {
+            outcome.add("backups are not continuous, because the last run used --once", START_BACKUP_REMEDY)
+        }
         Some((report, Some(_))) if !is_running(report) => {
             let silence = seconds(Duration::from_millis(report.age_ms));
-            outcome.add(format!("the backup process has not reported for {silence}"), START);
+            outcome.add(format!("the backup process has not reported for {silence}"), START_BACKUP_REMEDY);
         }
         Some((_, Some(health))) => {
             for condition in health.conditions.iter().filter(|it| Check::of_condition(&it.name).is_some()) {
@@ -68,7 +71,7 @@ pub(super) fn backup(evidence: &Evidence<'_>) -> Outcome {
     }
     if let Some((contents, _)) = contents(evidence) {
         check_restore(contents, report.map_or(0, |report| report.batch), &mut outcome);
-    } else if let RepositoryReading::Unusable(why) = evidence.repository {
+    } else if let RepositoryInspection::Unusable(why) = evidence.repository {
         outcome.add(why, "deploy the directory's current settings, and read the backup process's log");
     } else if outcome.findings.is_empty() {
         outcome.add(
@@ -82,12 +85,12 @@ pub(super) fn backup(evidence: &Evidence<'_>) -> Outcome {
 /// Checks that the repository has a snapshot and every batch after it. `stored_batch` is the last batch that the backup
 /// process reported storing, and reveals a truncated log.
 fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: &mut Outcome) {
-    const SNAPSHOT: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
+    const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";
     let Some(snapshot) = contents.snapshot_batch else {
         return outcome.add(
             "the repository has no complete snapshot, so nothing can be restored",
-            format!("wait for the first snapshot. If one was lost, {SNAPSHOT}"),
+            format!("wait for the first snapshot. If one was lost, {SNAPSHOT_REMEDY}"),
         );
     };
     let log = batch_set(&contents.log);
@@ -95,7 +98,7 @@ fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: 
     if let Some(first) = missing.first() {
         outcome.add(
             format!("the log after the newest snapshot lacks {missing}, so a restore would end at batch {}", first - 1),
-            SNAPSHOT,
+            SNAPSHOT_REMEDY,
         );
     }
 }
@@ -107,7 +110,7 @@ pub(super) fn archive(evidence: &Evidence<'_>) -> Outcome {
     }
     let Some((contents, source)) = contents(evidence) else {
         let mut outcome = Outcome::new("no archive is known");
-        outcome.add("without a repository, pruned batches cannot be audited", FIX_BACKUP);
+        outcome.add("without a repository, pruned batches cannot be audited", FIX_BACKUP_REMEDY);
         return outcome;
     };
     let (log, settings) = (batch_set(&contents.log), &state.governance.settings);
@@ -140,11 +143,11 @@ pub(super) fn archive(evidence: &Evidence<'_>) -> Outcome {
 }
 
 pub(super) fn offline_key(evidence: &Evidence<'_>) -> Outcome {
-    const NAME_IT: &str = "pass --offline with the location of offline/ or of the key file. To leave the key in storage during \
+    const PROVIDE_KEY_REMEDY: &str = "pass --offline with the location of offline/ or of the key file. To leave the key in storage during \
         a routine check, pass `--accept offline-key`";
     let mut outcome = Outcome::new("the offline key was not checked");
     let Some((contents, _)) = contents(evidence) else {
-        outcome.add("no repository is known that the key could open", FIX_BACKUP);
+        outcome.add("no repository is known that the key could open", FIX_BACKUP_REMEDY);
         return outcome;
     };
     let opens = |key_file| Repository::key_opens(key_file, &contents.key_check);
@@ -152,8 +155,8 @@ pub(super) fn offline_key(evidence: &Evidence<'_>) -> Outcome {
         return Outcome::new("the repository is not encrypted, so a restore needs no key");
     }
     match evidence.offline_key.map(|file| (file.display(), opens(Some(file)))) {
-        None => outcome.add("the offline copy of the backup key was not provided", NAME_IT),
-        Some((_, Err(fault))) => outcome.add(fault.to_string(), NAME_IT),
+        None => outcome.add("the offline copy of the backup key was not provided", PROVIDE_KEY_REMEDY),
+        Some((_, Err(fault))) => outcome.add(fault.to_string(), PROVIDE_KEY_REMEDY),
         Some((file, Ok(true))) => outcome.summary = format!("{file} opens the repository"),
         Some((file, Ok(false))) => {
             outcome.summary = format!("{file} does not open the repository");

@@ -25,7 +25,7 @@ pub(super) fn prover_reports(state: &ClusterState) -> impl Iterator<Item = (Stri
 }
 
 pub(super) fn attestation(state: &ClusterState) -> Outcome {
-    const RESTART: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
+    const START_PROVERS_REMEDY: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
     if state.governance.settings.provers.keys.is_empty() {
         let mut outcome = Outcome::new("no batch is attested");
         outcome.add("the ledger has no prover", "start a prover, and register it with `seriatim admin add-prover`");
@@ -36,9 +36,9 @@ pub(super) fn attestation(state: &ClusterState) -> Outcome {
     let lag = Duration::from_millis(newest.map_or(0, |status| status.unattested_age_ms));
     let mut outcome = Outcome::new(format!("attested up to batch {attested}, with a lag of {}", seconds(lag)));
     if attested == 0 {
-        outcome.add("no batch has been attested yet", RESTART);
+        outcome.add("no batch has been attested yet", START_PROVERS_REMEDY);
     } else if lag > ATTESTATION_LAG_MAX {
-        outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), RESTART);
+        outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), START_PROVERS_REMEDY);
     }
     // Open gaps are reported separately, through the nodes' `proof_gap` health condition.
     match newest.and_then(|status| status.coverage.as_ref()).filter(|coverage| coverage.is_tracked) {
@@ -67,7 +67,7 @@ pub(super) fn attestation(state: &ClusterState) -> Outcome {
 }
 
 pub(super) fn recovery(state: &ClusterState) -> Outcome {
-    const SOURCES: &str =
+    const RECOVERY_SOURCES_REMEDY: &str =
         "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
     if state.retains_everything() {
         return Outcome::new("a prover can replay every batch from the nodes");
@@ -86,11 +86,11 @@ pub(super) fn recovery(state: &ClusterState) -> Outcome {
     ));
     for (prover, report) in running {
         if !report.recovery_problems.is_empty() {
-            outcome.add(format!("{prover}: {}", report.recovery_problems.join("; ")), SOURCES);
+            outcome.add(format!("{prover}: {}", report.recovery_problems.join("; ")), RECOVERY_SOURCES_REMEDY);
         } else if report.reachable_peers == 0 && !report.can_replay_archive {
             outcome.add(
                 format!("{prover} has neither a peer nor an archive, so it cannot resume if it loses its disk"),
-                SOURCES,
+                RECOVERY_SOURCES_REMEDY,
             );
         }
     }

@@ -5,7 +5,8 @@ use ::backup::StorageSettings;
 use super::*;
 use deployment::{BACKUP_KEY, OFFLINE_BACKUP_KEY, PROVER_KEY};
 
-const BUCKET: &str = "--platform package --hosts a,b,c --governors A,B,C --backups s3://bucket/venue";
+const PACKAGE_WITH_BUCKET_OPTIONS: &str =
+    "--platform package --hosts a,b,c --governors A,B,C --backups s3://bucket/venue";
 
 impl Operator {
     #[track_caller]
@@ -37,20 +38,20 @@ impl Operator {
         Key::generate(&seams::OsEntropy).save(&self.path(file)).unwrap();
     }
 
-    fn rebuild(&self, line: &str) -> anyhow::Result<Written> {
+    fn rebuild(&self, line: &str) -> anyhow::Result<InitSummary> {
         let options = CommandLine::parse_from(format!("init {line}").split_whitespace()).options;
         let found = rebuild::from_offline(&self.path(""), &options, SystemTime::now())?;
         write_over(&self.path(""), Some((found.deployment.clone(), found.deployment)), &options, SystemTime::now())
     }
 }
 
-fn warns(written: &Written, words: &str) -> bool {
+fn warns(written: &InitSummary, words: &str) -> bool {
     written.warnings.iter().any(|warning| warning.contains(words))
 }
 
 #[test]
 fn a_new_deployment_keeps_its_log_and_has_two_provers_that_can_recover() {
-    let [package, compose, helm] = [BUCKET, COMPOSE, HELM].map(|line| {
+    let [package, compose, helm] = [PACKAGE_WITH_BUCKET_OPTIONS, COMPOSE_OPTIONS, HELM_OPTIONS].map(|line| {
         let operator = Operator::new();
         let text = operator.init(line).text();
         assert!(["nodes: 12h", ": forever", ": 30days"].iter().all(|words| text.contains(words)), "{text}");
@@ -70,7 +71,7 @@ fn a_new_deployment_keeps_its_log_and_has_two_provers_that_can_recover() {
 #[test]
 fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
     let operator = Operator::new();
-    operator.init(BUCKET);
+    operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     let text = operator.read("deployment.toml");
     let added = ["second-prover", "keep-log"];
     let earlier: Vec<_> = text.lines().filter(|line| !added.iter().any(|it| line.starts_with(it))).collect();
@@ -95,10 +96,15 @@ fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
 fn a_new_repository_continues_the_previous_one_and_new_nodes_expect_governors() {
     let variable = "SERIATIM_BACKUP_CONTINUE_FROM=s3://bucket/venue";
     for (line, ids, (file, continued), (node_file, governed)) in [
-        (BUCKET, "6,7,8", ("hosts/a/backups.env", variable), ("hosts/c/node.toml", "governed = true")),
-        (COMPOSE, "6,7,8", ("compose.env", variable), ("compose.env", "SERIATIM_GOVERNED=true")),
         (
-            HELM,
+            PACKAGE_WITH_BUCKET_OPTIONS,
+            "6,7,8",
+            ("hosts/a/backups.env", variable),
+            ("hosts/c/node.toml", "governed = true"),
+        ),
+        (COMPOSE_OPTIONS, "6,7,8", ("compose.env", variable), ("compose.env", "SERIATIM_GOVERNED=true")),
+        (
+            HELM_OPTIONS,
             "6,7,8,9,10",
             ("values.yaml", "continueFrom: \"/var/lib/seriatim/repository\""),
             ("values.yaml", "governed: true"),
@@ -119,7 +125,7 @@ fn a_new_repository_continues_the_previous_one_and_new_nodes_expect_governors() 
 #[test]
 fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
     let operator = Operator::new();
-    operator.init(BUCKET);
+    operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     operator.init("--node-ids 1,2,4");
     let old = operator.read(BACKUP_KEY);
     operator.replace_key(BACKUP_KEY);
@@ -144,7 +150,7 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
 #[test]
 fn outdated_offline_files_are_reported_until_they_are_brought_back() {
     let operator = Operator::new();
-    operator.init(COMPOSE);
+    operator.init(COMPOSE_OPTIONS);
     let is_reported = |line| operator.without_offline(|| warns(&operator.init(line), "offline files lack"));
     assert!(!is_reported("--keep-history 1day"));
     assert!(is_reported("--backups s3://bucket/2") && is_reported(""));
@@ -158,10 +164,14 @@ fn outdated_offline_files_are_reported_until_they_are_brought_back() {
 fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
     const SECRET: &str = r#"a $B #c "d" \e"#;
     let authority = Operator::new();
-    authority.init(COMPOSE);
+    authority.init(COMPOSE_OPTIONS);
     for (line, files, copies) in [
-        (BUCKET, &["hosts/a/backups.env", "hosts/c/archive.env"][..], ("/etc/seriatim", "hosts/c")),
-        (COMPOSE, &["secrets/container-storage.env"][..], ("/keys", "secrets/keys/backups")),
+        (
+            PACKAGE_WITH_BUCKET_OPTIONS,
+            &["hosts/a/backups.env", "hosts/c/archive.env"][..],
+            ("/etc/seriatim", "hosts/c"),
+        ),
+        (COMPOSE_OPTIONS, &["secrets/container-storage.env"][..], ("/keys", "secrets/keys/backups")),
     ] {
         let operator = Operator::new();
         let bundle = operator.outside("ca.pem", &authority.read("ca.crt"));
@@ -185,14 +195,18 @@ fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
 #[test]
 fn the_desks_certificate_is_valid_for_the_hosts_of_the_package() {
     let operator = Operator::new();
-    operator.init(&format!("{PACKAGE} --extra-name desk.example"));
+    operator.init(&format!("{PACKAGE_OPTIONS} --extra-name desk.example"));
     let names = ["b", "desk.example"].map(str::to_owned);
     assert!(tls::is_valid_for_names(&operator.path("secrets/tls/desk/tls.crt"), &names));
 }
 
 #[test]
 fn a_lost_directory_is_rebuilt_with_its_keys_and_the_operators_settings() {
-    for (line, own_file) in [(BUCKET, "hosts/a/backups.env"), (COMPOSE, "compose.env"), (HELM, "overrides.yaml")] {
+    for (line, own_file) in [
+        (PACKAGE_WITH_BUCKET_OPTIONS, "hosts/a/backups.env"),
+        (COMPOSE_OPTIONS, "compose.env"),
+        (HELM_OPTIONS, "overrides.yaml"),
+    ] {
         let operator = Operator::new();
         let storage = operator.outside("s3.env", "AWS_REGION=north\n");
         let ledger = operator.init(&format!("{line} --backup-env {storage}")).directory.deployment.ledger;
@@ -215,7 +229,7 @@ fn the_offline_files_of_an_earlier_release_need_the_options_and_the_provers_key(
     let line = "--platform package --hosts a,b,c --no-governors --backups /backups";
     let (ledger, key) = (operator.init(line).directory.deployment.ledger, operator.read(PROVER_KEY));
     operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
-    fs::remove_dir_all(operator.path(offline::COPIES)).unwrap();
+    fs::remove_dir_all(operator.path(offline::COPIES_DIRECTORY)).unwrap();
     let refusal = |line: &str| operator.rebuild(line).err().unwrap().to_string();
     assert!(refusal(line).contains("full name"));
     let line = format!("{line} --name {ledger}");
@@ -234,21 +248,21 @@ fn the_running_members_keep_their_positions() {
         rebuild::adopt_members(&mut deployment, voters).ok().map(|()| (deployment.node_ids, deployment.hosts.concat()))
     };
     let grown = [(3, "c"), (4, "f"), (5, "d"), (6, "e"), (7, "a")];
-    assert_eq!(adopted(PACKAGE, &grown), Some((vec![7, 4, 3, 5, 6], "afcde".to_owned())));
+    assert_eq!(adopted(PACKAGE_OPTIONS, &grown), Some((vec![7, 4, 3, 5, 6], "afcde".to_owned())));
     assert_eq!(
-        adopted(COMPOSE, &[(1, "node-1"), (3, "node-3"), (4, "node-2")]),
+        adopted(COMPOSE_OPTIONS, &[(1, "node-1"), (3, "node-3"), (4, "node-2")]),
         Some((vec![1, 4, 3], String::new()))
     );
-    assert_eq!(adopted(COMPOSE, &grown), None);
-    assert_eq!(adopted(PACKAGE, &grown[..4]), None);
+    assert_eq!(adopted(COMPOSE_OPTIONS, &grown), None);
+    assert_eq!(adopted(PACKAGE_OPTIONS, &grown[..4]), None);
 }
 
 #[test]
 fn an_unfinished_rebuild_cannot_become_a_new_ledger() {
     let operator = Operator::new();
-    operator.init(BUCKET);
+    operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
     rebuild::from_offline(&operator.path(""), &CommandLine::parse_from(["init"]).options, SystemTime::now()).unwrap();
-    assert!(operator.refusal(BUCKET).contains("pass --rebuild"));
+    assert!(operator.refusal(PACKAGE_WITH_BUCKET_OPTIONS).contains("pass --rebuild"));
     operator.rebuild("").unwrap();
 }

@@ -13,24 +13,24 @@ use super::archived::ArchiveFindings;
 use crate::cli::backups::{restore_line, restore_view};
 use crate::cli::trust::{update_lines, update_view};
 use crate::cli::verify::supply::AssetSupply;
-use crate::cli::verify::trust::Trusted;
+use crate::cli::verify::trust::TrustContext;
 
 /// The result of a completed audit.
 #[derive(Debug)]
-pub(super) struct Summary {
-    trusted: Trusted,
+pub(super) struct AuditSummary {
+    trusted: TrustContext,
     update: Option<TrustUpdate>,
     options: AuditOptions,
     /// The batch of the checkpoint from which the replay started, or 0 if there was no checkpoint.
     start_batch: u64,
     pub(super) report: AuditReport,
     supplies: Vec<AssetSupply>,
-    record: RecordFindings,
+    record: CoverageFindings,
 }
 
 /// Information from the nodes and the archive about how completely the history is archived and proved.
 #[derive(Debug)]
-pub(super) struct RecordFindings {
+pub(super) struct CoverageFindings {
     pub(super) archive: Option<ArchiveFindings>,
     pub(super) coverage: Coverage,
 }
@@ -44,15 +44,15 @@ pub(super) fn acknowledged(changes: &[BatchRecord]) -> BatchSet {
     changes.iter().filter_map(|record| record.change.as_ref()).flat_map(plain_changes).filter_map(gap).collect()
 }
 
-impl Summary {
+impl AuditSummary {
     pub(super) fn new(
-        mut trusted: Trusted,
+        mut trusted: TrustContext,
         update: Option<TrustUpdate>,
         options: AuditOptions,
         start_batch: u64,
         report: AuditReport,
         supplies: Vec<AssetSupply>,
-        record: RecordFindings,
+        record: CoverageFindings,
     ) -> Self {
         trusted.rely_on(&options.nodes);
         match &update {

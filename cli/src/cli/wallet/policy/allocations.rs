@@ -13,14 +13,15 @@ use tokio::task::spawn_blocking;
 use super::super::history::time;
 use super::super::session::{WalletSession, confirm};
 use crate::cli::explain::with_causes;
-use crate::cli::naming::Naming;
+use crate::cli::naming::NameFormatter;
 
 impl WalletSession {
     /// Lists the party's unexpired allocations in `report`, and withdraws them on request. Fails if any withdrawal fails.
     pub(super) async fn review_allocations(&self, mut withdraws: bool, report: &mut Value) -> anyhow::Result<()> {
-        const UNLISTED: &str = "open proposals can still settle: list them with `seriatim wallet proposals`";
-        ensure!(!self.client.is_known_private() || self.keys.require_reader().is_ok(), UNLISTED);
-        let proposals = self.client.proposals_funded_by(&self.keys.party()).await.context(UNLISTED)?;
+        const LIST_PROPOSALS_ADVICE: &str =
+            "open proposals can still settle: list them with `seriatim wallet proposals`";
+        ensure!(!self.client.is_known_private() || self.keys.require_reader().is_ok(), LIST_PROPOSALS_ADVICE);
+        let proposals = self.client.proposals_funded_by(&self.keys.party()).await.context(LIST_PROPOSALS_ADVICE)?;
         let mut open: Vec<(&LiveOutput, Allocation)> = Vec::new();
         for output in proposals.iter().flat_map(|proposal| &proposal.allocations) {
             if let Contract::Allocation(locked) = output.contract {
@@ -42,7 +43,8 @@ impl WalletSession {
             return Ok(());
         }
         if !self.json {
-            let naming = Naming::of(&self.client, &self.book, open.iter().map(|(_, locked)| locked.asset)).await?;
+            let naming =
+                NameFormatter::of(&self.client, &self.book, open.iter().map(|(_, locked)| locked.asset)).await?;
             if withdraws {
                 println!("withdrawing these locked funds:");
             } else {

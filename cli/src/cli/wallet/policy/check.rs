@@ -8,8 +8,8 @@ use ledger::policy::{Policy, PolicyAction};
 use super::super::keyring::{KeyFiles, load_party_file, policy_of};
 
 /// The exit codes of `policy check`. Errors have code 1, and usage errors code 2.
-pub(super) const RECOVERY_PENDING: u8 = 3;
-pub(super) const UNEXPECTED_POLICY: u8 = 4;
+pub(super) const EXIT_RECOVERY_PENDING: u8 = 3;
+pub(super) const EXIT_UNEXPECTED_POLICY: u8 = 4;
 
 /// Describes how the ledger's policy differs from the recorded policy, or returns `None` if no difference is found. The
 /// recorded policy comes from the party file of `--key`, or from `NAME.party` next to it.

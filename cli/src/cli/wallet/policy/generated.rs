@@ -12,7 +12,7 @@ use client::party_file::{UnfinishedChange, write_policy_key};
 use ledger::policy::{ChangeRefusal, PublicKey, SignedPolicyChange};
 use seams::OsEntropy;
 
-use super::super::keyring::{HeldKey, incarnation};
+use super::super::keyring::{AvailableKey, incarnation};
 use super::super::session::WalletSession;
 
 impl WalletSession {
@@ -23,7 +23,7 @@ impl WalletSession {
         suffix: &str,
         may_resume: bool,
         change_to: impl Fn(PublicKey) -> Result<SignedPolicyChange, ChangeRefusal>,
-    ) -> anyhow::Result<HeldKey> {
+    ) -> anyhow::Result<AvailableKey> {
         let (path, incarnation, retired) =
             (self.keys.party_file_path().await?, incarnation(&self.client), self.keys.retired().await?);
         let (label, revision) =
@@ -56,13 +56,13 @@ impl WalletSession {
 }
 
 /// Creates a policy key durably.
-pub(super) fn create_key(path: PathBuf) -> anyhow::Result<HeldKey> {
+pub(super) fn create_key(path: PathBuf) -> anyhow::Result<AvailableKey> {
     write_policy_key(&path, &Key::generate(&OsEntropy))?;
-    HeldKey::read(path)
+    AvailableKey::read(path)
 }
 
 /// Returns the keys that were generated next to a party file, whether or not the party file lists them.
-pub(super) fn generated_keys(party_file: &Path) -> impl Iterator<Item = HeldKey> {
+pub(super) fn generated_keys(party_file: &Path) -> impl Iterator<Item = AvailableKey> {
     let entries = party_file.with_file_name(".").read_dir().into_iter().flatten().flatten();
     let is_generated = move |path: &PathBuf| {
         let stem = path.with_extension("");
@@ -73,5 +73,5 @@ pub(super) fn generated_keys(party_file: &Path) -> impl Iterator<Item = HeldKey>
     entries
         .map(|entry| party_file.with_file_name(entry.file_name()))
         .filter(is_generated)
-        .filter_map(|path| HeldKey::read(path).ok())
+        .filter_map(|path| AvailableKey::read(path).ok())
 }

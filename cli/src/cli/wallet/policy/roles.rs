@@ -9,16 +9,16 @@ use client::party_file::KeySource;
 use ledger::policy::{Policy, PolicyChange, PublicKey, Quorum, Recovery};
 use seams::shell;
 
-use super::super::keyring::HeldKey;
+use super::super::keyring::AvailableKey;
 use super::arguments::RoleOptions;
 use super::show::duration_text;
 
 /// Recovery delays below this value cause a warning, because they can elapse unnoticed overnight.
-const SHORT_DELAY_MS: u64 = 24 * 3_600_000;
+const SHORT_RECOVERY_DELAY_MS: u64 = 24 * 3_600_000;
 
 impl RoleOptions {
     /// The policy with these options applied, and the private keys that the options name.
-    pub(super) async fn apply(&self, mut policy: Policy) -> anyhow::Result<(Policy, Vec<HeldKey>)> {
+    pub(super) async fn apply(&self, mut policy: Policy) -> anyhow::Result<(Policy, Vec<AvailableKey>)> {
         let mut held = Vec::new();
         set_quorum(&mut policy.spend, "spend", &self.spend, self.spend_threshold, &mut held).await?;
         set_quorum(&mut policy.admin, "admin", &self.admin, self.admin_threshold, &mut held).await?;
@@ -44,7 +44,7 @@ async fn set_quorum(
     role: &str,
     keys: &[String],
     threshold: Option<u8>,
-    held: &mut Vec<HeldKey>,
+    held: &mut Vec<AvailableKey>,
 ) -> anyhow::Result<()> {
     if !keys.is_empty() {
         quorum.keys = distinct_keys(role, keys, held).await?;
@@ -65,7 +65,11 @@ async fn set_quorum(
     Ok(())
 }
 
-async fn distinct_keys(role: &str, texts: &[String], held: &mut Vec<HeldKey>) -> anyhow::Result<BTreeSet<PublicKey>> {
+async fn distinct_keys(
+    role: &str,
+    texts: &[String],
+    held: &mut Vec<AvailableKey>,
+) -> anyhow::Result<BTreeSet<PublicKey>> {
     let mut keys = BTreeSet::new();
     for text in texts {
         let key = resolve_key(text, held).await.with_context(|| format!("--{role}"))?;
@@ -83,7 +87,7 @@ pub(super) fn is_public_key(text: &str) -> bool {
 }
 
 /// Resolves an argument to a public key. If the argument names a private key, that key is also added to `private_keys`.
-pub(super) async fn resolve_key(text: &str, held: &mut Vec<HeldKey>) -> anyhow::Result<PublicKey> {
+pub(super) async fn resolve_key(text: &str, held: &mut Vec<AvailableKey>) -> anyhow::Result<PublicKey> {
     if is_public_key(text) {
         return Ok(text.parse()?);
     }
@@ -94,7 +98,7 @@ pub(super) async fn resolve_key(text: &str, held: &mut Vec<HeldKey>) -> anyhow::
             shell::path(text)
         );
     }
-    let key = HeldKey::open(source).await?;
+    let key = AvailableKey::open(source).await?;
     held.push(key.clone());
     Ok(key.public())
 }
@@ -125,7 +129,7 @@ pub(in crate::cli::wallet) fn risks(old: &Policy, change: &PolicyChange) -> Vec<
         Some(recovery) => {
             let delay = duration_text(Duration::from_millis(recovery.delay_ms));
             add(
-                recovery.delay_ms < SHORT_DELAY_MS,
+                recovery.delay_ms < SHORT_RECOVERY_DELAY_MS,
                 &format!("the recovery delay is only {delay}, which leaves little time to veto: see --recovery-delay"),
             );
             add(

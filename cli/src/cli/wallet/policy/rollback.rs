@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use client::party_file::{PartyFile, PartyFileFault};
 use client::{Client, Consistency};
 
-use super::super::keyring::{HeldKey, KeyFiles};
+use super::super::keyring::{AvailableKey, KeyFiles};
 use super::arguments::ReapplyArguments;
 use super::check::warn_of_revived;
 use super::generated::generated_keys;
@@ -54,7 +54,7 @@ pub(in crate::cli::wallet) async fn reapply(
         newest.discard_after(kept);
         // the keys that are valid again must sign the next rotation
         let (policy, founding) = (newest.last_policy(), [files.path.clone(), path.with_extension("key")]);
-        for key in generated_keys(&path).chain(founding.into_iter().filter_map(|file| HeldKey::read(file).ok())) {
+        for key in generated_keys(&path).chain(founding.into_iter().filter_map(|file| AvailableKey::read(file).ok())) {
             if policy.may_read(&key.public()) {
                 key.list_in(&mut newest, &path, &policy);
             }

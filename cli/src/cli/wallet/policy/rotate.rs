@@ -7,14 +7,14 @@ use anyhow::{Context, bail, ensure};
 use ledger::policy::PublicKey;
 use tokio::task::spawn_blocking;
 
-use super::super::keyring::{HeldKey, uri_of};
+use super::super::keyring::{AvailableKey, uri_of};
 use super::super::session::{WalletSession, confirm};
 use super::generated::{create_key, generated_keys};
 use super::roles::{is_public_key, resolve_key};
 use super::{ChangeSummary, RotateArguments};
 
 /// For this long after an interrupted rotation commits, a plain `rotate` counts as a retry of that rotation.
-const REPEAT_WINDOW_MS: u64 = 10 * 60_000;
+const RETRY_WINDOW_MS: u64 = 10 * 60_000;
 
 impl WalletSession {
     pub(in crate::cli::wallet) async fn rotate(&mut self, arguments: RotateArguments) -> anyhow::Result<ExitCode> {
@@ -36,7 +36,7 @@ impl WalletSession {
             && old_key.is_none()
             && records.last().is_some_and(|last| {
                 self.keys.resumed.as_ref() == Some(&last.signed.change)
-                    && self.client.now() < last.log_time.plus_millis(REPEAT_WINDOW_MS)
+                    && self.client.now() < last.log_time.plus_millis(RETRY_WINDOW_MS)
             });
         let is_newest = |key: PublicKey| {
             let mut older = records.iter().filter(|record| record.state.id.version < version);
@@ -46,7 +46,7 @@ impl WalletSession {
         };
         let newest = generated_keys(&self.keys.party_file_path().await?).find(|key| is_newest(key.public()));
         let change_to = |new| status.set(policy.clone().replacing(&old, new));
-        let mut add = |key: HeldKey| {
+        let mut add = |key: AvailableKey| {
             added.push(key.clone());
             key.public()
         };
@@ -84,13 +84,13 @@ impl WalletSession {
 
     /// Generates a key at `path`. In a terminal, asks for confirmation first, because the path may be a mistyped name
     /// of an existing key.
-    async fn create_named_key(&self, path: &str) -> anyhow::Result<HeldKey> {
+    async fn create_named_key(&self, path: &str) -> anyhow::Result<AvailableKey> {
         eprintln!("warning: {path} does not exist, so a new key is generated there");
         if self.may_prompt {
             ensure!(spawn_blocking(|| confirm("a new key")).await??, "nothing was changed: correct --new-key");
         }
         // a concurrent run may have created the file
-        create_key(path.into()).or_else(|fault| HeldKey::read(path.into()).or(Err(fault)))
+        create_key(path.into()).or_else(|fault| AvailableKey::read(path.into()).or(Err(fault)))
     }
 
     /// The key that `rotate` replaces by default.

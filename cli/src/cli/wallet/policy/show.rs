@@ -66,9 +66,9 @@ pub(in crate::cli::wallet) async fn query(
     }
     let is_pending = statuses.iter().any(|status| status.pending_recovery().is_some());
     Ok(if is_pending {
-        check::RECOVERY_PENDING.into()
+        check::EXIT_RECOVERY_PENDING.into()
     } else if differences.iter().any(Option::is_some) {
-        check::UNEXPECTED_POLICY.into()
+        check::EXIT_UNEXPECTED_POLICY.into()
     } else {
         ExitCode::SUCCESS
     })

@@ -18,15 +18,16 @@ use super::super::history::time;
 use super::super::policy::{action_text, risks};
 use super::difference::difference;
 use super::file::{RequestedOperation, SigningRequest};
-use super::review::Review;
-use crate::cli::naming::Naming;
+use super::review::ReviewContext;
+use crate::cli::naming::NameFormatter;
 use crate::cli::text::CommandOutput;
 
 impl SigningRequest {
     /// The request's content, its signatures and the next step.
-    pub(in crate::cli::wallet) fn describe(&self, review: &Review, path: &Path) -> CommandOutput {
-        let wording = EffectWording(
-            Naming::with_book(&review.book).describing(self.descriptions.iter().map(|it| it.first.description.clone())),
+    pub(in crate::cli::wallet) fn describe(&self, review: &ReviewContext, path: &Path) -> CommandOutput {
+        let wording = EffectFormatter(
+            NameFormatter::with_book(&review.book)
+                .describing(self.descriptions.iter().map(|it| it.first.description.clone())),
         );
         let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| wording.transaction(body)).collect();
         let (party, ledger) = (wording.0.party(&self.party), quoted_text(&self.ledger));
@@ -92,7 +93,7 @@ impl SigningRequest {
         CommandOutput { text: lines.join("\n"), json }
     }
 
-    pub(super) fn signatures_text(&self, review: &Review, path: &Path) -> String {
+    pub(super) fn signatures_text(&self, review: &ReviewContext, path: &Path) -> String {
         let signed = self.signers().map(|key| format!("Signed by {}\n", review.key(key)));
         let missing = self.missing().into_iter().map(|missing| {
             let keys: String = missing.of.iter().map(|key| format!("    {}\n", review.key(key))).collect();
@@ -132,9 +133,9 @@ fn deadline(body: &Body) -> LogTime {
     })
 }
 
-struct EffectWording(Naming);
+struct EffectFormatter(NameFormatter);
 
-impl EffectWording {
+impl EffectFormatter {
     /// Describes every effect of a transaction, including effects that no wallet command prepares.
     fn transaction(&self, body: &Body) -> Vec<String> {
         let mut lines = match &body.intent {

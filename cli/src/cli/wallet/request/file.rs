@@ -20,7 +20,7 @@ use ledger::transaction::SIGNATURE_BYTES;
 use ledger::{AssetType, AtomicGroupId, Body, ClusterId, Intent, Limits, Party, Signature, Transaction};
 
 use super::super::armor::{self, REQUEST};
-use super::super::keyring::HeldKey;
+use super::super::keyring::AvailableKey;
 
 /// Format 2 appends the descriptions of assets. A request without any is written in format 1.
 const VERSION: u8 = 2;
@@ -256,7 +256,7 @@ impl SigningRequest {
 
     /// Signs with every eligible key file, and with HSM keys only while their signatures are still needed. Returns the
     /// signing errors.
-    pub(in crate::cli::wallet) async fn sign_with(&mut self, mut keys: Vec<HeldKey>) -> Vec<Error> {
+    pub(in crate::cli::wallet) async fn sign_with(&mut self, mut keys: Vec<AvailableKey>) -> Vec<Error> {
         // every new key must sign, and may complete another quorum
         let (known, mut faults) = (self.policy().keys(), Vec::new());
         keys.sort_by_key(|key| (key.source.is_in_hsm(), known.contains(&key.public())));
@@ -269,7 +269,7 @@ impl SigningRequest {
         faults
     }
 
-    async fn sign(&mut self, key: &HeldKey) -> anyhow::Result<()> {
+    async fn sign(&mut self, key: &AvailableKey) -> anyhow::Result<()> {
         let mut signatures = Vec::new();
         for message in self.messages() {
             signatures.push(key.sign(message).await?);

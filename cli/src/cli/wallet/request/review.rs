@@ -14,7 +14,7 @@ use ledger::{ClusterId, LogTime, Party};
 use proto::Problem;
 
 use super::super::key_names;
-use super::super::keyring::{HeldKey, KeyFiles};
+use super::super::keyring::{AvailableKey, KeyFiles};
 use super::SigningRequest;
 
 /// How long a review waits for the ledger before it continues offline.
@@ -29,7 +29,7 @@ pub(in crate::cli::wallet) struct ReviewArguments {
     trust: Option<PathBuf>,
 }
 
-pub(in crate::cli::wallet) struct Review {
+pub(in crate::cli::wallet) struct ReviewContext {
     pub(super) book: AddressBook,
     key_names: BTreeMap<PublicKey, String>,
     pub(super) now: LogTime,
@@ -45,8 +45,8 @@ impl ReviewArguments {
         book: &Path,
         files: Option<&KeyFiles>,
         client: Option<Client>,
-    ) -> anyhow::Result<(SigningRequest, Review)> {
-        let (request, mut review) = (SigningRequest::read(&self.file)?, Review::offline(book)?);
+    ) -> anyhow::Result<(SigningRequest, ReviewContext)> {
+        let (request, mut review) = (SigningRequest::read(&self.file)?, ReviewContext::offline(book)?);
         let (cluster, version) = (ClusterId::of_name(&request.ledger), request.policy_id().map_or(0, |id| id.version));
         if let Some((_, file)) = files.and_then(|files| files.stored.as_ref())
             && (file.party, file.ledger) == (request.party, Some(cluster))
@@ -97,7 +97,7 @@ async fn compare(client: &Client, request: &SigningRequest) -> Result<Option<(bo
     )))
 }
 
-impl Review {
+impl ReviewContext {
     pub(super) fn offline(book: &Path) -> anyhow::Result<Self> {
         Ok(Self {
             book: AddressBook::load(book)?,
@@ -109,7 +109,7 @@ impl Review {
     }
 
     /// Names this wallet's own keys after their files or labels.
-    pub(super) fn name_own(&mut self, keys: &[HeldKey]) {
+    pub(super) fn name_own(&mut self, keys: &[AvailableKey]) {
         for key in keys {
             let location = key.source.to_string();
             self.key_names

@@ -7,13 +7,13 @@ use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 
-use super::venue::{Answer, Venue};
+use super::venue::{RawResponse, Venue};
 
 /// A gRPC codec that passes message bytes through unchanged.
 #[derive(Clone, Copy)]
-struct Unchanged;
+struct RawBytesCodec;
 
-impl Codec for Unchanged {
+impl Codec for RawBytesCodec {
     type Encode = Vec<u8>;
     type Decode = Vec<u8>;
     type Encoder = Self;
@@ -28,7 +28,7 @@ impl Codec for Unchanged {
     }
 }
 
-impl Encoder for Unchanged {
+impl Encoder for RawBytesCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -38,7 +38,7 @@ impl Encoder for Unchanged {
     }
 }
 
-impl Decoder for Unchanged {
+impl Decoder for RawBytesCodec {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -48,19 +48,19 @@ impl Decoder for Unchanged {
 }
 
 /// Calls a method. Returns the first response message, or the refusal with its equivalent HTTP status.
-pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> Answer {
+pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> RawResponse {
     let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
     grpc.ready().await.unwrap();
     let first = async {
         let request = tonic::Request::new(request);
-        grpc.server_streaming(request, format!("/{method}").parse().unwrap(), Unchanged)
+        grpc.server_streaming(request, format!("/{method}").parse().unwrap(), RawBytesCodec)
             .await?
             .into_inner()
             .message()
             .await
     };
     match first.await {
-        Ok(message) => Answer { status: 200, body: message.unwrap_or_default() },
+        Ok(message) => RawResponse { status: 200, body: message.unwrap_or_default() },
         Err(status) => {
             let problem = Problem::from(&status);
             let refusals =
@@ -68,7 +68,7 @@ pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> An
             let status = refusals.into_iter().find(|(kind, _)| *kind == problem.kind).map_or(400, |(_, status)| status);
             // Node-to-node methods report a refusal only in the message text.
             let status = if problem.message.contains(" is restricted to a node: ") { 403 } else { status };
-            Answer { status, body: format!("{problem:?}").into_bytes() }
+            RawResponse { status, body: format!("{problem:?}").into_bytes() }
         }
     }
 }

@@ -15,12 +15,12 @@ use super::super::basics::run;
 use super::super::support::{asset, commit, issue, key};
 use super::super::support_bundle::unpacked;
 use super::grpc;
-use super::venue::{Answer, Venue, contains, https};
+use super::venue::{RawResponse, Venue, contains, https};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Clone, Copy)]
-struct Row {
+struct RouteRow {
     server: &'static str,
     route: &'static str,
     access: &'static str,
@@ -30,64 +30,64 @@ struct Row {
 
 /// The response that a caller must get from a route. A canary is a recognisable piece of Alice's or Bob's private data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Expected {
+enum ExpectedResponse {
     /// Status 401 or 403, with no private data in the body.
     Refused,
     /// Status 401 or 403, on a screen that may contain data that the caller is allowed to see.
     Forbidden,
     /// Any response that contains no private data.
-    NoMark,
+    NoPrivateData,
     /// The request is not refused, and the response contains no private data.
     Served,
     /// The request is not refused, and the response may contain anything.
     Permitted,
     /// Status 200, with Alice's private data in the body.
-    Marks,
+    PrivateData,
     Anything,
 }
 
-use Expected::{Anything, Forbidden, Marks, NoMark, Permitted, Refused, Served};
+use ExpectedResponse::{Anything, Forbidden, NoPrivateData, Permitted, PrivateData, Refused, Served};
 
 const NODE_ACCESS: [&str; 6] = ["public", "own", "everything", "admin", "nodes", "provers"];
 /// The callers of a node: the TLS role, the party whose read credential is presented, and the expected response for
 /// each level in `NODE_ACCESS`.
-const NODE_CALLERS: [(Option<Role>, Option<&str>, [Expected; 6]); 11] = [
+const NODE_CALLERS: [(Option<Role>, Option<&str>, [ExpectedResponse; 6]); 11] = [
     (None, None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (Some(Role::Client), None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (Some(Role::Desk), None, [Served, Refused, Refused, Refused, Refused, Refused]),
     (Some(Role::Validator), None, [Served, Refused, Refused, Refused, Refused, Refused]),
-    (None, Some("carol"), [Served, NoMark, Refused, Refused, Refused, Refused]),
+    (None, Some("carol"), [Served, NoPrivateData, Refused, Refused, Refused, Refused]),
     // an issuer does not see who holds its asset afterwards
-    (Some(Role::Desk), Some("bank"), [Served, NoMark, Refused, Refused, Refused, Refused]),
-    (None, Some("marked-alice"), [Served, Marks, Refused, Refused, Refused, Refused]),
-    (Some(Role::Auditor), None, [Served, Marks, Permitted, Refused, Refused, Refused]),
-    (Some(Role::Prover), None, [Served, Marks, Permitted, Refused, Refused, Permitted]),
-    (Some(Role::Operator), None, [Served, Marks, Permitted, Permitted, Refused, Refused]),
-    (Some(Role::Node(9)), None, [Served, Marks, Permitted, Permitted, Anything, Refused]),
+    (Some(Role::Desk), Some("bank"), [Served, NoPrivateData, Refused, Refused, Refused, Refused]),
+    (None, Some("marked-alice"), [Served, PrivateData, Refused, Refused, Refused, Refused]),
+    (Some(Role::Auditor), None, [Served, PrivateData, Permitted, Refused, Refused, Refused]),
+    (Some(Role::Prover), None, [Served, PrivateData, Permitted, Refused, Refused, Permitted]),
+    (Some(Role::Operator), None, [Served, PrivateData, Permitted, Permitted, Refused, Refused]),
+    (Some(Role::Node(9)), None, [Served, PrivateData, Permitted, Permitted, Anything, Refused]),
 ];
 
 const DESK_ACCESS: [&str; 4] = ["public", "own", "signed-in", "admin"];
 /// The callers of a desk: the token, and the expected response for each level in `DESK_ACCESS`. Callers that may act
 /// for Alice do not submit forms, because that would change the venue's state.
-const DESK_CALLERS: [(&str, [Expected; 4]); 5] = [
+const DESK_CALLERS: [(&str, [ExpectedResponse; 4]); 5] = [
     ("none", [Served, Refused, Refused, Refused]),
-    ("confined to carol", [Served, NoMark, NoMark, Refused]),
-    ("confined to marked-alice", [Served, Marks, Anything, Forbidden]),
-    ("acting for carol", [Served, Marks, Anything, Forbidden]),
-    ("administrator", [Served, Marks, Anything, Permitted]),
+    ("confined to carol", [Served, NoPrivateData, NoPrivateData, Refused]),
+    ("confined to marked-alice", [Served, PrivateData, Anything, Forbidden]),
+    ("acting for carol", [Served, PrivateData, Anything, Forbidden]),
+    ("administrator", [Served, PrivateData, Anything, Permitted]),
 ];
 
-fn rows() -> Vec<Row> {
+fn rows() -> Vec<RouteRow> {
     let lines = include_str!("routes.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let row = |line: &'static str| {
         let mut cells = line.split('|').map(str::trim);
         let [server, route, access, example, body] = std::array::from_fn(|_| cells.next().unwrap_or_default());
-        Row { server, route, access, example, body }
+        RouteRow { server, route, access, example, body }
     };
     lines.map(row).collect()
 }
 
-impl Row {
+impl RouteRow {
     /// The method with its path, and the body.
     fn request(&self, venue: &Venue, token: &str) -> [String; 2] {
         let (method, path) = self.route.split_once(' ').unwrap();
@@ -110,7 +110,7 @@ impl Row {
 
 /// Describes how a response differs from the expectation, if it does. The response may echo canaries that the request
 /// contains.
-fn fault(expected: Expected, marks: &[Vec<u8>], request: &[u8], answer: &Answer) -> Option<String> {
+fn fault(expected: ExpectedResponse, marks: &[Vec<u8>], request: &[u8], answer: &RawResponse) -> Option<String> {
     let asked = [request, hex::encode(request).as_bytes()].concat();
     let is_asked = |mark: &Vec<u8>| {
         let named = String::from_utf8_lossy(mark).parse::<ledger::Party>();
@@ -125,10 +125,10 @@ fn fault(expected: Expected, marks: &[Vec<u8>], request: &[u8], answer: &Answer)
     let holds = match expected {
         Refused => is_refused && leak.is_none(),
         Forbidden => is_refused,
-        NoMark => leak.is_none(),
+        NoPrivateData => leak.is_none(),
         Served => !is_refused && leak.is_none(),
         Permitted => !is_refused,
-        Marks => answer.status == 200 && has_marks,
+        PrivateData => answer.status == 200 && has_marks,
         Anything => true,
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(300)]).into_owned();

@@ -29,7 +29,7 @@ pub(super) struct Venue {
 }
 
 /// An HTTP or gRPC response. A status of 0 means that there was no response.
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) status: u16,
     pub(super) body: Vec<u8>,
 }
@@ -127,7 +127,7 @@ impl Venue {
     }
 
     /// Calls the desk with a token, unless that is empty.
-    pub(super) fn desk(&self, token: &str, call: &str, body: &str) -> Answer {
+    pub(super) fn desk(&self, token: &str, call: &str, body: &str) -> RawResponse {
         let mut headers =
             vec!["Sec-Fetch-Site: same-origin".to_owned(), format!("Origin: https://{}", self.address("desk"))];
         headers.extend((!token.is_empty()).then(|| format!("Authorization: Bearer {token}")));
@@ -165,7 +165,14 @@ pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
 
 /// Sends an HTTPS request. `call` is a method and a path. An event stream is read up to the first data line that
 /// contains `stop_marker`.
-pub(super) fn https(files: &TlsFiles, address: &str, call: &str, headers: &[String], body: &str, last: &str) -> Answer {
+pub(super) fn https(
+    files: &TlsFiles,
+    address: &str,
+    call: &str,
+    headers: &[String],
+    body: &str,
+    last: &str,
+) -> RawResponse {
     let (method, path) = call.split_once(' ').unwrap();
     let mut request =
         hyper::Request::builder().method(method).uri(path).header("host", address).header("accept", "*/*");
@@ -195,7 +202,7 @@ pub(super) fn https(files: &TlsFiles, address: &str, call: &str, headers: &[Stri
                 break;
             }
         }
-        Answer { status: response.status().as_u16(), body }
+        RawResponse { status: response.status().as_u16(), body }
     };
     tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(in_time(exchange)))
 }

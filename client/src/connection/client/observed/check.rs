@@ -18,10 +18,10 @@ use crate::connection::client::Client;
 use crate::connection::client::reads::read_consistency;
 
 /// How long heads from the source of a false head are ignored. Submissions to that node cost a second request meanwhile.
-const DISTRUSTED_FOR: Duration = Duration::from_secs(600);
+const DISTRUST_DURATION: Duration = Duration::from_secs(600);
 
 /// A snapshot of the [`HeadState`] fields that a node's log is compared with, taken before the node is queried.
-struct Expected {
+struct ExpectedHistory {
     acknowledged: Sequence,
     confirmed: Option<SeenHead>,
     rejected: Option<Observation>,
@@ -34,9 +34,9 @@ enum Comparison {
     /// The node's log contains every observed head and outcome, or has pruned it.
     Consistent,
     /// The log is missing a head or an outcome that only one node reported. `source` is that node, if it is known.
-    LacksReported { size: Sequence, source: Option<usize> },
+    MissingReported { size: Sequence, source: Option<usize> },
     /// The log is missing a head that the ledger had accepted in a committed transaction.
-    LacksConfirmed { size: Sequence },
+    MissingConfirmed { size: Sequence },
 }
 
 struct NodeLog {
@@ -50,7 +50,7 @@ impl Client {
         let expected = {
             let state = heads.lock();
             let HeadState { acknowledged, confirmed, rejected, unchecked, .. } = *state;
-            Expected { acknowledged, confirmed, rejected, unchecked, distrusted: state.distrusted_source() }
+            ExpectedHistory { acknowledged, confirmed, rejected, unchecked, distrusted: state.distrusted_source() }
         };
         let NodeLog { latest, comparison } = self.await_credible_log(&expected, deadline).await?;
         let mut state = heads.lock();
@@ -60,12 +60,12 @@ impl Client {
                 return Ok(());
             }
             // The state is unchanged, so the next transaction repeats the check. One node's false denial is therefore not permanent.
-            Comparison::LacksConfirmed { size } => format!(
+            Comparison::MissingConfirmed { size } => format!(
                 "the ledger no longer contains the head of size {size} that it accepted from this client, so it was restored \
                  from a backup or rolled back. Acknowledged transactions may have been lost: compare your records with the \
                  ledger, then restart the client"
             ),
-            Comparison::LacksReported { size, source } => {
+            Comparison::MissingReported { size, source } => {
                 state.restart_from(latest, source.filter(|source| *source != latest.source));
                 drop(state);
                 let position = self.endpoint();
@@ -84,7 +84,7 @@ impl Client {
         Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::DoubtfulAnswer, message))
     }
 
-    async fn await_credible_log(&self, expected: &Expected, deadline: Instant) -> Result<NodeLog, Problem> {
+    async fn await_credible_log(&self, expected: &ExpectedHistory, deadline: Instant) -> Result<NodeLog, Problem> {
         let mut rounds = 0;
         while Instant::now() < deadline {
             if let Some(log) = self.credible_log(expected, deadline.min(Instant::now() + self.silence_max())).await {
@@ -103,15 +103,15 @@ impl Client {
 
     /// Queries every endpoint once. One consistent log suffices, so a lagging or faulty node cannot cause an error while a healthy
     /// one responds. The source of a rejected head counts only if no other node responds.
-    async fn credible_log(&self, expected: &Expected, end: Instant) -> Option<NodeLog> {
+    async fn credible_log(&self, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
         let query = |position| timeout_at(end, self.log_at(position, expected, end));
         let mut queries: FuturesUnordered<_> = (0..self.shared.endpoints.len()).map(query).collect();
         let suspects = [expected.rejected.map(|rejected| rejected.source), expected.distrusted];
         let rank = |log: &NodeLog| {
             let severity = match log.comparison {
                 Comparison::Consistent => 0,
-                Comparison::LacksReported { source, .. } => 1 + u8::from(source == Some(log.latest.source)),
-                Comparison::LacksConfirmed { .. } => 3,
+                Comparison::MissingReported { source, .. } => 1 + u8::from(source == Some(log.latest.source)),
+                Comparison::MissingConfirmed { .. } => 3,
             };
             (suspects.contains(&Some(log.latest.source)), severity)
         };
@@ -126,7 +126,7 @@ impl Client {
         logs.into_iter().min_by_key(rank)
     }
 
-    async fn log_at(&self, position: usize, expected: &Expected, end: Instant) -> Option<NodeLog> {
+    async fn log_at(&self, position: usize, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
         let node = self.reach(position, end).await.ok()?;
         let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
         let signed: SignedHead =
@@ -137,21 +137,21 @@ impl Client {
     }
 }
 
-impl Expected {
+impl ExpectedHistory {
     /// Compares a node's log with the client's observations. Returns `None` if the node fails to respond.
     async fn compare(&self, node: &dyn LedgerApi, current: SeenHead) -> Option<Comparison> {
         if let Some(confirmed) = self.confirmed
             && lacks(node, current, confirmed).await?
         {
-            return Some(Comparison::LacksConfirmed { size: confirmed.size });
+            return Some(Comparison::MissingConfirmed { size: confirmed.size });
         }
         for Observation { head, source, .. } in self.rejected.into_iter().chain(self.unchecked) {
             if lacks(node, current, head).await? {
-                return Some(Comparison::LacksReported { size: head.size, source: Some(source) });
+                return Some(Comparison::MissingReported { size: head.size, source: Some(source) });
             }
         }
         if current.size < self.acknowledged {
-            return Some(Comparison::LacksReported { size: self.acknowledged, source: None });
+            return Some(Comparison::MissingReported { size: self.acknowledged, source: None });
         }
         Some(Comparison::Consistent)
     }
@@ -159,7 +159,7 @@ impl Expected {
 
 impl HeadState {
     /// Ends a successful check. A rejection that arrived during the check needs a check of its own.
-    fn accept(&mut self, checked: &Expected, current: Observation) {
+    fn accept(&mut self, checked: &ExpectedHistory, current: Observation) {
         if let Some(rejected) = checked.rejected {
             self.rejected = None;
             self.chosen.retain(|chosen| chosen.head != rejected.head);
@@ -175,7 +175,7 @@ impl HeadState {
         (self.latest, self.acknowledged) = (Some(current), current.head.size);
         (self.rejected, self.unchecked) = (None, None);
         self.chosen.clear();
-        self.distrusted = faulty.map(|source| (source, Instant::now() + DISTRUSTED_FOR)).or(self.distrusted);
+        self.distrusted = faulty.map(|source| (source, Instant::now() + DISTRUST_DURATION)).or(self.distrusted);
     }
 }
 

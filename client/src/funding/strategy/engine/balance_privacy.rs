@@ -10,18 +10,18 @@ use ledger::{AssetType, Quantity};
 
 use super::super::attempt::{AttemptResult, may_succeed_later};
 use super::super::funds::{difference, quantity_of, sum};
-use super::super::request::{Item, QueueKind};
-use super::super::reservation::LoanClaim;
+use super::super::request::{PendingRequest, QueueKind};
+use super::super::reservation::ClaimMode;
 use super::super::selection::{Selection, Selector, even_pieces, total_of};
-use super::queues::GATHERED_FROM_MAX;
+use super::queues::LOOKAHEAD_REQUESTS_MAX;
 use super::{Engine, QueueId};
 use crate::connection::holdings::summable;
 
 /// The limit on the payments that one split prepares positions for, and on the shards that it creates from the change.
-const PIECES_MAX: usize = 128;
+const SPLIT_OUTPUTS_MAX: usize = 128;
 /// The number of free positions above which a split also merges the smallest positions. It exceeds the number that two
 /// queues can have prepared.
-const MERGED_FROM: usize = 3 * PIECES_MAX;
+const MERGE_THRESHOLD: usize = 3 * SPLIT_OUTPUTS_MAX;
 
 impl Engine {
     pub(super) fn conceals_balance(&self) -> bool {
@@ -33,7 +33,7 @@ impl Engine {
         let loan = self.queues.get(&id).and_then(|queue| queue.waiting.front()?.loan());
         self.conceals_balance()
             || (matches!(self.selector, Selector::Shards { .. })
-                && loan.is_some_and(|(loan, _)| loan.claim != LoanClaim::Any))
+                && loan.is_some_and(|(loan, _)| loan.claim != ClaimMode::Any))
     }
 
     /// Whether requests may be waiting for small positions of this asset, which must then not be merged.
@@ -60,7 +60,7 @@ impl Engine {
         let surplus = funds
             .stock(&asset)
             .free_positions
-            .saturating_sub(MERGED_FROM)
+            .saturating_sub(MERGE_THRESHOLD)
             .min(self.limits.inputs_max.saturating_sub(claim.len()));
         let merged: Vec<_> = funds
             .free(&asset)
@@ -81,7 +81,7 @@ impl Engine {
         // create several large positions, so that processes that share the key rarely select the same one
         let others = funds.free(&asset).rev().filter(|it| !claim.contains(it)).take(target);
         let large = others.filter(|it| quantity_of(it).minor_units() > rest.minor_units() / 8).count();
-        pieces.extend(even_pieces(asset, rest, (target - large).min(PIECES_MAX)));
+        pieces.extend(even_pieces(asset, rest, (target - large).min(SPLIT_OUTPUTS_MAX)));
         drop(funds);
         self.launch_upkeep(Selection { claim, pieces, ..Selection::default() }, None);
     }
@@ -92,7 +92,7 @@ impl Engine {
         if let AttemptResult::Failed(fault) = result
             && !may_succeed_later(fault)
         {
-            for kind in [QueueKind::Main, QueueKind::Loans] {
+            for kind in [QueueKind::Main, QueueKind::Reservations] {
                 if self.pays_exactly((Some(asset), kind)) {
                     (0..self.options.batch_max).for_each(|_| self.fail_first((Some(asset), kind), fault.clone()));
                 }
@@ -102,23 +102,23 @@ impl Engine {
 
     /// Predicts what each transaction after the next one will pay. A wrong prediction only costs another split.
     fn later_amounts(&self, id: QueueId, asset: AssetType, items: usize) -> Vec<Quantity> {
-        let waiting = self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting).take(GATHERED_FROM_MAX);
+        let waiting = self.queues.get(&id).into_iter().flat_map(|queue| &queue.waiting).take(LOOKAHEAD_REQUESTS_MAX);
         let amount_of = |needs: &[(AssetType, Quantity)]| match needs {
             [(only, amount)] if *only == asset => Some(*amount),
             _ => None,
         };
-        if id.1 == QueueKind::Loans {
-            let loans = waiting.skip(1).filter_map(Item::loan).take(PIECES_MAX);
+        if id.1 == QueueKind::Reservations {
+            let loans = waiting.skip(1).filter_map(PendingRequest::loan).take(SPLIT_OUTPUTS_MAX);
             return loans
                 .filter_map(|(loan, _)| loan.swaps.iter().filter_map(|needs| amount_of(needs)).reduce(sum))
                 .collect();
         }
-        let mut batches = Vec::<(&Item, usize, Quantity)>::new();
+        let mut batches = Vec::<(&PendingRequest, usize, Quantity)>::new();
         for (item, amount) in waiting.skip(items).map_while(|item| Some((item, amount_of(&item.needs)?))) {
             let by_inputs = (self.limits.inputs_max / 2).checked_div(item.request.allocations().count());
             let (batch_max, is_full) = (
                 self.batch_max(id).min(item.batch_max).min(by_inputs.unwrap_or(usize::MAX)),
-                batches.len() == PIECES_MAX,
+                batches.len() == SPLIT_OUTPUTS_MAX,
             );
             match batches.iter_mut().rfind(|(first, count, _)| {
                 *count < batch_max && first.request.terms().has_parties_of(item.request.terms())

@@ -10,15 +10,15 @@ use ledger::{AssetType, Contract, Quantity};
 use proto::Problem;
 use tokio::time::Instant;
 
-use super::super::attempt::{AttemptResult, Draft, may_succeed_later};
+use super::super::attempt::{AttemptResult, TransactionDraft, may_succeed_later};
 use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, sum};
-use super::super::request::{Item, QueueKind};
+use super::super::request::{PendingRequest, QueueKind};
 use super::super::selection::{Selection, Selector};
-use super::{Engine, HoldingsTask, Merging, Purpose, QueueId, Refresh};
+use super::{Engine, HoldingsTask, MergePolicy, QueueId, RefreshMode, TransactionPurpose};
 use crate::connection::holdings::summable;
 
 /// The number of other processes for which a full pool of parked positions is left unmerged.
-const OTHER_POOLS: usize = 8;
+const OTHER_PROCESS_POOLS_MAX: usize = 8;
 /// The number of parked positions, beyond the allowance for other processes' pools, at which merging starts. It exceeds
 /// the number of positions that a process prepares to conceal its balance.
 const PARKED_SURPLUS_MAX: usize = 512;
@@ -34,7 +34,7 @@ impl Engine {
             && let Entry::Vacant(upkeep) = self.upkeep.entry(asset)
         {
             upkeep.insert(needed_by);
-            self.launch(Purpose::Upkeep(asset), Vec::new(), selection);
+            self.launch(TransactionPurpose::Maintenance(asset), Vec::new(), selection);
         }
     }
 
@@ -73,7 +73,7 @@ impl Engine {
         self.uncertain.insert(asset, self.refreshes + 1);
     }
 
-    pub(super) fn doubt_needs(&mut self, item: &Item) {
+    pub(super) fn doubt_needs(&mut self, item: &PendingRequest) {
         item.needs.iter().for_each(|(asset, _)| self.doubt(*asset));
     }
 
@@ -99,7 +99,10 @@ impl Engine {
 
     /// Frees small parked positions for a merge, because the payments that a shared asset receives are parked too.
     fn parked_surplus(&self, funds: &mut Funds, asset: &AssetType) -> Option<Selection> {
-        let surplus = funds.parked(asset).len().saturating_sub(self.options.merging?.keep.saturating_mul(OTHER_POOLS));
+        let surplus = funds
+            .parked(asset)
+            .len()
+            .saturating_sub(self.options.merging?.keep.saturating_mul(OTHER_PROCESS_POOLS_MAX));
         (surplus >= PARKED_SURPLUS_MAX).then(|| Selection {
             claim: summable(funds.unpark_smallest(asset, surplus.min(self.limits.inputs_max))).collect(),
             ..Selection::default()
@@ -115,7 +118,7 @@ impl Engine {
     }
 
     pub(super) fn upkeep_of(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
-        if let Some(Merging { at, keep }) = self.options.merging
+        if let Some(MergePolicy { at, keep }) = self.options.merging
             && stock.free_positions >= at
             && !self.awaits_pieces(asset)
             && !self.is_awaited(asset, stock)
@@ -136,13 +139,13 @@ impl Engine {
                 let idle = remainder.is_none_or(|queue| queue.open == 0 && queue.waiting.is_empty());
                 if idle { pool.rebalance(funds, asset, self.limits.inputs_max) } else { None }
             }
-            Selector::Everything | Selector::Unclaimed | Selector::Shards { .. } | Selector::Bookkeeping => None,
+            Selector::AllPositions | Selector::IgnoreClaims | Selector::Shards { .. } | Selector::Bookkeeping => None,
         }
     }
 
     pub(super) fn refresh_unless_idle(&mut self) {
         let has_expired_funds = self.next_expiry.is_some_and(|at| at <= self.sender.client.now());
-        if self.options.refresh == Refresh::Always
+        if self.options.refresh == RefreshMode::Always
             || self.has_work()
             || self.refresh_error.is_some()
             || has_expired_funds
@@ -202,7 +205,7 @@ impl Engine {
 
     pub(super) fn return_expired(&mut self, expired: Vec<LiveOutput>) {
         self.returning.extend(expired.iter().map(|output| (output.id, output.contract.asset())));
-        self.spawn_attempt(Purpose::Return, Draft { expired, ..Draft::default() });
+        self.spawn_attempt(TransactionPurpose::Refund, TransactionDraft { expired, ..TransactionDraft::default() });
     }
 
     /// Applies the holdings that were read from the ledger, and refunds expired allocations.

@@ -8,7 +8,7 @@ use ledger::{AssetType, Quantity};
 use tokio::time::Instant;
 
 use super::super::funds::{Funds, difference, quantity_of, sum};
-use super::super::request::{Item, Unsettled};
+use super::super::request::{PendingRequest, Unsettled};
 use super::super::selection::{NotSelected, Selection};
 use super::{Engine, QueueId, count};
 use crate::transaction::total::Total;
@@ -26,7 +26,7 @@ const FURTHER_SWAPS_MIN: i128 = 16;
 pub(super) struct OfferedFunds {
     claimed: Total,
     /// The requests that cannot be paid until an offer ends.
-    deferred: Vec<Item>,
+    deferred: Vec<PendingRequest>,
 }
 
 impl Engine {

@@ -6,26 +6,26 @@ use ledger::{AssetType, Quantity, Rejection};
 use tokio::time::Instant;
 
 use super::super::funds::Stock;
-use super::super::request::{Item, QueueKind, Unsettled};
-use super::super::selection::{Bounds, Demand, NotSelected, Selection, Selector, exact, positions_to_merge};
-use super::{Engine, Purpose, QueueId, REMAINDER_BATCH, RequestQueue, count};
+use super::super::request::{PendingRequest, QueueKind, Unsettled};
+use super::super::selection::{Demand, NotSelected, Selection, Selector, TransactionLimits, exact, positions_to_merge};
+use super::{Engine, QueueId, REMAINDER_BATCH_SIZE, RequestQueue, TransactionPurpose, count};
 use crate::transaction::faults::Shortage;
 
 /// The number of waiting requests that are scanned for requests with the same parties: about 40 for each of 100
 /// counterparties.
-pub(super) const GATHERED_FROM_MAX: usize = 4_096;
+pub(super) const LOOKAHEAD_REQUESTS_MAX: usize = 4_096;
 
 impl Engine {
     /// Returns a request's queue, and marks the queue for dispatch.
-    pub(super) fn dirty_queue(&mut self, item: &Item) -> &mut RequestQueue {
+    pub(super) fn dirty_queue(&mut self, item: &PendingRequest) -> &mut RequestQueue {
         let id = self.queue_id(item);
         self.dirty.insert(id);
         self.queues.entry(id).or_default()
     }
 
-    pub(super) fn queue_id(&self, item: &Item) -> QueueId {
+    pub(super) fn queue_id(&self, item: &PendingRequest) -> QueueId {
         (
-            if self.options.by_asset || item.queue == QueueKind::Loans { item.asset() } else { None },
+            if self.options.by_asset || item.queue == QueueKind::Reservations { item.asset() } else { None },
             item.queue,
         )
     }
@@ -34,10 +34,10 @@ impl Engine {
     /// released.
     pub(super) fn mark_dirty(&mut self, asset: AssetType) {
         let key = self.options.by_asset.then_some(asset);
-        let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Loans)];
+        let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Reservations)];
         self.dirty.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
         let first = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting.front());
-        let needs_it = |first: &Item| first.needs.iter().any(|(needed, _)| *needed == asset);
+        let needs_it = |first: &PendingRequest| first.needs.iter().any(|(needed, _)| *needed == asset);
         let (woken, others) = self.blocked_multi_asset.iter().partition(|id| first(id).is_none_or(needs_it));
         self.blocked_multi_asset = others;
         let mut woken: BTreeSet<QueueId> = woken;
@@ -125,11 +125,11 @@ impl Engine {
             if self.fail_expired(id) {
                 continue;
             }
-            if id.1 != QueueKind::Loans && self.sender.client.separates_counterparties() {
+            if id.1 != QueueKind::Reservations && self.sender.client.separates_counterparties() {
                 self.gather(id);
             }
             let selection =
-                if id.1 == QueueKind::Loans { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
+                if id.1 == QueueKind::Reservations { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
             if selection == Err(NotSelected::Wait) && self.defer_first(id, now) {
                 continue;
             }
@@ -161,14 +161,14 @@ impl Engine {
                         return due;
                     }
                 }
-                Err(NotSelected::ToRemainder) => self.move_to_remainder(id),
+                Err(NotSelected::MoveToRemainderQueue) => self.move_to_remainder(id),
                 Err(NotSelected::NoGrant) => {
                     let fault = Unsettled::Unsupported("pay without a grant for the asset");
                     if let Some(due) = self.fail_first_after_refresh(id, now, fault) {
                         return due;
                     }
                 }
-                Err(NotSelected::Short(shortage)) => {
+                Err(NotSelected::InsufficientFunds(shortage)) => {
                     if let Some(due) = self.fail_first_after_refresh(id, now, Unsettled::Shortage(shortage)) {
                         return due;
                     }
@@ -188,7 +188,7 @@ impl Engine {
     }
 
     /// Whether an older request in another queue has priority for an asset that this request needs.
-    pub(super) fn must_yield(&self, id: QueueId, item: &Item) -> bool {
+    pub(super) fn must_yield(&self, id: QueueId, item: &PendingRequest) -> bool {
         let is_older = |holder: QueueId| holder != id && self.age(holder).is_some_and(|age| age < (item.arrived, id));
         item.needs.iter().any(|(asset, _)| self.reservations.get(asset).is_some_and(|holder| is_older(*holder)))
     }
@@ -222,8 +222,8 @@ impl Engine {
 
     pub(super) fn batch_max(&self, id: QueueId) -> usize {
         match id.1 {
-            QueueKind::Main | QueueKind::Loans => self.options.batch_max,
-            QueueKind::Remainder => self.options.batch_max.max(REMAINDER_BATCH),
+            QueueKind::Main | QueueKind::Reservations => self.options.batch_max,
+            QueueKind::Remainder => self.options.batch_max.max(REMAINDER_BATCH_SIZE),
         }
     }
 
@@ -279,7 +279,7 @@ impl Engine {
             *left = left.checked_sub(*wanted).unwrap_or(Quantity::new(i128::MIN));
             !left.is_negative() || matches!(self.selector, Selector::Bookkeeping)
         };
-        let paid = waiting.iter().take(GATHERED_FROM_MAX).take_while(|item| item.needs.iter().all(&mut is_paid));
+        let paid = waiting.iter().take(LOOKAHEAD_REQUESTS_MAX).take_while(|item| item.needs.iter().all(&mut is_paid));
         let alike = paid.enumerate().filter(|(_, item)| item.request.terms().has_parties_of(first.request.terms()));
         let places: Vec<usize> = alike.map(|(place, _)| place).take(batch_max).collect();
         let Some(end) = places.last().map(|last| last + 1).filter(|end| *end > places.len()) else { return };
@@ -290,7 +290,7 @@ impl Engine {
 
     pub(super) fn select(&self, id: QueueId) -> Result<Selection, NotSelected> {
         let waiting = self.queues.get(&id).map(|queue| &queue.waiting);
-        let (mut items, separates) = (Vec::<&Item>::new(), self.sender.client.separates_counterparties());
+        let (mut items, separates) = (Vec::<&PendingRequest>::new(), self.sender.client.separates_counterparties());
         let mut inputs = 0;
         let mut items_max = self.batch_max(id);
         for item in waiting.into_iter().flatten() {
@@ -309,7 +309,7 @@ impl Engine {
             items.push(item);
         }
         let allocations: usize = items.iter().map(|item| item.request.allocations().count()).sum();
-        let bounds = Bounds { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
+        let bounds = TransactionLimits { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
         let funds = self.funds.lock();
         let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.needs }).collect();
         if self.conceals_balance() {
@@ -318,12 +318,12 @@ impl Engine {
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
         let together = items.iter().take(selection.items);
         // do not add unneeded inputs after a lost race, or reveal them to a counterparty
-        let may_merge = |item: &&Item| {
+        let may_merge = |item: &&PendingRequest| {
             // the proceeds are added to the merged positions, and the sum must not overflow
             item.retries == 0
                 && item.request.terms().legs.iter().all(|leg| leg.quantity.checked_add(leg.quantity).is_some())
         };
-        if matches!(self.selector, Selector::Everything) && !separates && together.clone().all(may_merge) {
+        if matches!(self.selector, Selector::AllPositions) && !separates && together.clone().all(may_merge) {
             let party = self.sender.party();
             let received = together.flat_map(|item| item.request.assets_received_by(&party));
             let received = received.filter(|asset| !self.reservations.contains_key(asset)).collect();
@@ -334,14 +334,14 @@ impl Engine {
 
     pub(super) fn launch_requests(&mut self, id: QueueId, mut selection: Selection) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        let items: Vec<Item> = queue.waiting.drain(..selection.items.min(queue.waiting.len())).collect();
+        let items: Vec<PendingRequest> = queue.waiting.drain(..selection.items.min(queue.waiting.len())).collect();
         queue.open += 1;
         queue.last_progress_at = Some(Instant::now());
         if id.1 == QueueKind::Remainder {
             self.sender.metrics.lock().on_remainder += count(items.len());
         }
         self.split_for_spare(&items, &mut selection);
-        self.launch(Purpose::Requests(id), items, selection);
+        self.launch(TransactionPurpose::Requests(id), items, selection);
     }
 
     /// Lets the first request wait for claimed positions, or fails it if its deadline has passed. Returns when to check
@@ -387,7 +387,7 @@ impl Engine {
             return false;
         }
         let remove = |(position, rejection)| Some((queue.waiting.remove(position)?, rejection));
-        let failed: Vec<(Item, Rejection)> = expired.into_iter().rev().filter_map(remove).collect();
+        let failed: Vec<(PendingRequest, Rejection)> = expired.into_iter().rev().filter_map(remove).collect();
         self.release_reservations(id);
         failed.into_iter().rev().for_each(|(item, rejection)| self.fail(item, Unsettled::Rejected(rejection)));
         true
@@ -400,7 +400,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn fail(&self, item: Item, fault: Unsettled) {
+    pub(super) fn fail(&self, item: PendingRequest, fault: Unsettled) {
         // the holder of a reservation updates the metrics for its own swaps
         self.sender.metrics.lock().failed += u64::from(item.loan().is_none());
         item.respond(fault);

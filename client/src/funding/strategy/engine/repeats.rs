@@ -8,13 +8,13 @@ use futures::FutureExt;
 use ledger::Rejection;
 
 use super::super::attempt::TransactionSender;
-use super::super::request::{Item, Unsettled};
+use super::super::request::{PendingRequest, Unsettled};
 use super::{Engine, QueueId, count};
 
 impl Engine {
     /// Retries the remaining requests of a transaction that contained a duplicate, after checking them and the rest of
     /// the queue for further duplicates.
-    pub(super) fn retry_after_screening(&mut self, id: QueueId, mut items: Vec<Item>) {
+    pub(super) fn retry_after_screening(&mut self, id: QueueId, mut items: Vec<PendingRequest>) {
         self.sender.metrics.lock().retries += count(items.len());
         // another process may have used these references since their last lookup
         items.iter_mut().for_each(|item| item.is_screened = false);
@@ -25,10 +25,10 @@ impl Engine {
 }
 
 /// Fails the requests whose references are already used, and returns the other requests.
-async fn screen(sender: Arc<TransactionSender>, items: Vec<Item>) -> Vec<Item> {
+async fn screen(sender: Arc<TransactionSender>, items: Vec<PendingRequest>) -> Vec<PendingRequest> {
     let party = sender.party();
     let unscreened = items.iter().filter(|item| !item.is_screened);
-    let references: Vec<_> = unscreened.flat_map(Item::references).map(|it| (party, it.clone())).collect();
+    let references: Vec<_> = unscreened.flat_map(PendingRequest::references).map(|it| (party, it.clone())).collect();
     // if the lookup fails, the ledger still rejects each repeat
     let mut statuses =
         sender.client.reading_as([party]).reference_statuses(&references).await.unwrap_or_default().into_iter();

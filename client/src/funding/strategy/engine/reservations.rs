@@ -9,23 +9,23 @@ use ledger::AssetType;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::super::attempt::Draft;
-use super::super::request::Item;
-use super::super::reservation::{Loan, LoanClaim, LoanRequest, Needs};
-use super::super::selection::{Bounds, Demand, NotSelected, Selection, exact};
-use super::{Engine, Purpose, QueueId};
+use super::super::attempt::TransactionDraft;
+use super::super::request::PendingRequest;
+use super::super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
+use super::super::selection::{Demand, NotSelected, Selection, TransactionLimits, exact};
+use super::{Engine, QueueId, TransactionPurpose};
 
 /// A reservation covers no further assets once it has this many split outputs, so that the reservations of all parties
 /// fit in one transaction.
-const PIECES_MAX: usize = 128;
+const SPLIT_OUTPUTS_MAX: usize = 128;
 
 impl Engine {
     /// Reserves funds for the first request in a reservation queue.
     pub(super) fn lend(&mut self, id: QueueId) -> Result<(), NotSelected> {
         let first = self.queues.get(&id).and_then(|queue| queue.waiting.front());
-        let Some((request, parties)) = first.and_then(Item::loan) else { return Ok(()) };
+        let Some((request, parties)) = first.and_then(PendingRequest::loan) else { return Ok(()) };
         let (Selection { claim, grants, pieces, .. }, covered) = self.select_loan(id, request, parties)?;
-        let is_offer = request.claim != LoanClaim::Any;
+        let is_offer = request.claim != ClaimMode::Any;
         let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
         queue.last_progress_at = Some(Instant::now());
         let Some(first) = queue.waiting.pop_front() else { return Ok(()) };
@@ -33,14 +33,19 @@ impl Engine {
         if is_offer {
             self.begin_offer(&claim);
         }
-        let mut draft = Draft { is_offer, claim: claim.clone(), grants: grants.clone(), ..Draft::default() };
+        let mut draft =
+            TransactionDraft { is_offer, claim: claim.clone(), grants: grants.clone(), ..TransactionDraft::default() };
         let (end, ended) = oneshot::channel();
-        first.lend(Loan { funds: Draft { claim, grants, pieces, ..Draft::default() }, covered, end });
+        first.lend(FundsReservation {
+            funds: TransactionDraft { claim, grants, pieces, ..TransactionDraft::default() },
+            covered,
+            end,
+        });
         let open = async move {
             let (result, taken_in) =
-                ended.await.map_or((Loan::UNUSED, None), |(result, taken_in)| (result, Some(taken_in)));
+                ended.await.map_or((FundsReservation::UNUSED, None), |(result, taken_in)| (result, Some(taken_in)));
             draft.taken_in = taken_in;
-            (Purpose::Loan, draft, result, Duration::ZERO)
+            (TransactionPurpose::Reservation, draft, result, Duration::ZERO)
         };
         self.in_flight.push(open.boxed());
         Ok(())
@@ -51,7 +56,7 @@ impl Engine {
     fn select_loan(
         &self,
         id: QueueId,
-        LoanRequest { swaps, claim, .. }: &LoanRequest,
+        ReservationRequest { swaps, claim, .. }: &ReservationRequest,
         parties: usize,
     ) -> Result<(Selection, Vec<usize>), NotSelected> {
         let inputs_max = self.limits.inputs_max / parties.max(1);
@@ -65,11 +70,12 @@ impl Engine {
                 covered.extend(places);
                 continue;
             }
-            let bounds = Bounds { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
+            let bounds =
+                TransactionLimits { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
             let selected = if self.pays_exactly(id) {
                 match exact(&funds, &demands, bounds) {
                     Err(split @ NotSelected::Split { asset, amount, .. })
-                        if *claim == LoanClaim::Shard && demands[0].needs.len() == 1 =>
+                        if *claim == ClaimMode::Shard && demands[0].needs.len() == 1 =>
                     {
                         self.shard_for_swap(id, &funds, &asset, amount).unwrap_or(Err(split))
                     }
@@ -87,7 +93,7 @@ impl Engine {
                 selection.claim.iter().chain(&selection.grants).map(|output| output.contract.asset()).collect();
             let is_reserved = |asset| self.reservations.get(asset).is_some_and(|holder| *holder != id);
             let fits = selection.claim.len() <= bounds.inputs_max
-                && loan.pieces.len() + selection.pieces.len() <= PIECES_MAX
+                && loan.pieces.len() + selection.pieces.len() <= SPLIT_OUTPUTS_MAX
                 && loan.grants.len() + selection.grants.len() <= self.limits.references_max / parties.max(1);
             if is_first || fits && used.is_disjoint(&assets) && !assets.iter().any(is_reserved) {
                 used.extend(assets);
@@ -104,7 +110,7 @@ impl Engine {
 
 /// Groups the indices of the swaps by their first asset and by whether they need other assets. The first swap's group
 /// comes first.
-fn by_asset(swaps: &[Needs]) -> Vec<Vec<usize>> {
+fn by_asset(swaps: &[RequiredFunds]) -> Vec<Vec<usize>> {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     for (place, needs) in swaps.iter().enumerate() {
         groups.entry((needs.first().map(|(asset, _)| asset), needs.len() > 1)).or_default().push(place);

@@ -8,14 +8,20 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, OutputId, Rejection};
 use tokio::time::{Instant, sleep};
 
-use super::super::attempt::{AttemptResult, Draft, may_succeed_later, returnable};
-use super::super::request::{Item, Request, Unsettled};
-use super::{Engine, Purpose, count};
+use super::super::attempt::{AttemptResult, TransactionDraft, may_succeed_later, returnable};
+use super::super::request::{PendingRequest, Request, Unsettled};
+use super::{Engine, TransactionPurpose, count};
 use crate::transaction::outcome::lost_input;
 
 impl Engine {
-    pub(super) fn finish(&mut self, purpose: Purpose, mut draft: Draft, result: AttemptResult, latency: Duration) {
-        if let Purpose::Requests(id) = purpose
+    pub(super) fn finish(
+        &mut self,
+        purpose: TransactionPurpose,
+        mut draft: TransactionDraft,
+        result: AttemptResult,
+        latency: Duration,
+    ) {
+        if let TransactionPurpose::Requests(id) = purpose
             && let Some(queue) = self.queues.get_mut(&id)
         {
             queue.open -= 1;
@@ -23,7 +29,7 @@ impl Engine {
             self.dirty.insert(id);
         }
         let mut touched: BTreeSet<AssetType> = draft.claim.iter().map(|output| output.contract.asset()).collect();
-        if let Purpose::Upkeep(asset) = purpose {
+        if let TransactionPurpose::Maintenance(asset) = purpose {
             self.finish_upkeep(asset, &result);
         }
         if draft.is_offer {
@@ -58,9 +64,9 @@ impl Engine {
                     }
                     own.iter().chain(&locked).for_each(|output| funds.insert(output));
                 }
-                if matches!(purpose, Purpose::Requests(_) | Purpose::Loan) {
+                if matches!(purpose, TransactionPurpose::Requests(_) | TransactionPurpose::Reservation) {
                     let is_paid = |asset: &&AssetType| {
-                        purpose == Purpose::Loan
+                        purpose == TransactionPurpose::Reservation
                             || draft.items.iter().flat_map(|item| &item.needs).any(|(needed, _)| needed == *asset)
                     };
                     touched.iter().filter(is_paid).for_each(|asset| self.note_spending(*asset, latency));
@@ -80,7 +86,7 @@ impl Engine {
                     let failed = draft.items.remove(position);
                     self.fail(failed, Unsettled::Rejected(rejection));
                 }
-                if let (Purpose::Requests(id), true) = (purpose, is_repeat) {
+                if let (TransactionPurpose::Requests(id), true) = (purpose, is_repeat) {
                     self.retry_after_screening(id, draft.items);
                 } else {
                     self.retry_now(draft.items);
@@ -110,17 +116,17 @@ impl Engine {
         self.run_upkeep(&touched);
     }
 
-    pub(super) fn count_committed(&self, purpose: Purpose) {
-        if purpose == Purpose::Loan {
+    pub(super) fn count_committed(&self, purpose: TransactionPurpose) {
+        if purpose == TransactionPurpose::Reservation {
             // the task that sent the transaction updates the metrics
             return;
         }
         let mut metrics = self.sender.metrics.lock();
         metrics.committed += 1;
-        metrics.upkeep += u64::from(!matches!(purpose, Purpose::Requests(_)));
+        metrics.upkeep += u64::from(!matches!(purpose, TransactionPurpose::Requests(_)));
     }
 
-    pub(super) fn release(&self, draft: &Draft) {
+    pub(super) fn release(&self, draft: &TransactionDraft) {
         if self.uses_claims() {
             self.funds.lock().release(&draft.claim);
         }
@@ -128,7 +134,7 @@ impl Engine {
 
     /// Handles a position that another transaction spent first: removes it from the funds, and retries the requests
     /// with other positions.
-    pub(super) fn handle_lost_race(&mut self, draft: Draft, lost: OutputId, rejection: &Rejection) {
+    pub(super) fn handle_lost_race(&mut self, draft: TransactionDraft, lost: OutputId, rejection: &Rejection) {
         self.sender.metrics.lock().lost_races += 1;
         let (gone, kept): (Vec<LiveOutput>, Vec<LiveOutput>) =
             draft.claim.into_iter().partition(|output| output.id == lost);
@@ -151,18 +157,18 @@ impl Engine {
     }
 
     /// A grant was revoked: fails the requests that pay under it, and retries the others.
-    pub(super) fn handle_revoked_grant(&mut self, draft: Draft, grant: OutputId, fault: &Unsettled) {
+    pub(super) fn handle_revoked_grant(&mut self, draft: TransactionDraft, grant: OutputId, fault: &Unsettled) {
         self.begin_refresh();
         let asset = draft.grants.iter().find(|used| used.id == grant).map(|used| used.contract.asset());
-        let pays = |item: &Item| item.needs.iter().any(|(needed, _)| Some(*needed) == asset);
-        let (failed, others): (Vec<Item>, Vec<Item>) = draft.items.into_iter().partition(pays);
+        let pays = |item: &PendingRequest| item.needs.iter().any(|(needed, _)| Some(*needed) == asset);
+        let (failed, others): (Vec<PendingRequest>, Vec<PendingRequest>) = draft.items.into_iter().partition(pays);
         failed.into_iter().for_each(|item| self.fail(item, fault.clone()));
         self.retry_now(others);
     }
 
     /// Handles the failure of a whole transaction. Its requests are retried if it expired, and fail if no node accepted
     /// it. Otherwise they are retried in ever smaller transactions, until the faulty request is isolated and fails.
-    pub(super) fn handle_failure(&mut self, mut items: Vec<Item>, fault: Unsettled) {
+    pub(super) fn handle_failure(&mut self, mut items: Vec<PendingRequest>, fault: Unsettled) {
         if may_succeed_later(&fault) {
             self.retry(items, &fault);
         } else if items.len() > 1 && !fault.is_node_failure() && !fault.has_retired_keys() {
@@ -176,13 +182,13 @@ impl Engine {
 
     /// Retries requests without a delay, after the request that caused the failure was removed or the batch size was
     /// reduced.
-    pub(super) fn retry_now(&mut self, items: Vec<Item>) {
+    pub(super) fn retry_now(&mut self, items: Vec<PendingRequest>) {
         self.sender.metrics.lock().retries += count(items.len());
         self.requeue(items);
     }
 
     /// Retries requests after a pause with jitter. Those that were retried too often fail with `fault`.
-    pub(super) fn retry(&mut self, items: Vec<Item>, fault: &Unsettled) {
+    pub(super) fn retry(&mut self, items: Vec<PendingRequest>, fault: &Unsettled) {
         let mut left = Vec::with_capacity(items.len());
         let mut most = 0;
         for mut item in items {

@@ -17,7 +17,7 @@ use seams::next_u64;
 use tokio::time::Instant;
 
 use super::super::funds::{difference, quantity_of};
-use super::super::request::Item;
+use super::super::request::PendingRequest;
 use super::super::selection::{Selection, Selector, even_pieces, total_of};
 use super::{Engine, QueueId};
 
@@ -25,10 +25,10 @@ use super::{Engine, QueueId};
 const BUSY_AFTER: Duration = Duration::from_secs(1);
 /// How long an asset is assumed to be shared with another process after a lost race. Detecting the sharing again costs
 /// another lost race.
-const SHARED_FOR: Duration = Duration::from_secs(60);
+const SHARING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request waits for claimed positions before parked positions are released for it. A swap offer may hold
 /// its claim much longer.
-const ADOPT_AFTER: Duration = Duration::from_secs(1);
+const UNPARK_AFTER: Duration = Duration::from_secs(1);
 /// The largest pool that sets aside a spare position for other processes. Larger pools have idle positions unless they
 /// are saturated, when a spare would cost throughput.
 const SPARE_POOL_MAX: usize = 16;
@@ -74,14 +74,16 @@ impl Engine {
     /// Whether the engine should set aside a spare position of this asset for other processes. A sized pool needs none,
     /// because its remainder is rarely in use.
     fn lacks_spare(&self, asset: &AssetType) -> bool {
-        matches!(self.selector, Selector::Everything | Selector::Shards { target: ..=SPARE_POOL_MAX })
+        matches!(self.selector, Selector::AllPositions | Selector::Shards { target: ..=SPARE_POOL_MAX })
             && self.used.get(asset).is_some_and(AssetUse::is_busy)
             && !self.funds.lock().has_spare(asset)
     }
 
     /// Divides the change of a transaction that would leave only one position, so that one half can become the spare.
-    pub(super) fn split_for_spare(&self, items: &[Item], selection: &mut Selection) {
-        let Some(asset) = items.first().and_then(Item::asset).filter(|asset| self.lacks_spare(asset)) else { return };
+    pub(super) fn split_for_spare(&self, items: &[PendingRequest], selection: &mut Selection) {
+        let Some(asset) = items.first().and_then(PendingRequest::asset).filter(|asset| self.lacks_spare(asset)) else {
+            return;
+        };
         let claim: Vec<LiveOutput> =
             selection.claim.iter().filter(|it| it.contract.asset() == asset).copied().collect();
         if selection.pieces.is_empty() && claim.len() == self.funds.lock().stock(&asset).positions() {
@@ -94,7 +96,7 @@ impl Engine {
     /// there are any.
     pub(super) fn adoption_time(&self, id: QueueId) -> Option<Instant> {
         self.adoptable_need(id)?;
-        Some(self.waiting_since(id)? + ADOPT_AFTER.min(self.options.funds_timeout))
+        Some(self.waiting_since(id)? + UNPARK_AFTER.min(self.options.funds_timeout))
     }
 
     fn adoptable_need(&self, id: QueueId) -> Option<(AssetType, Quantity)> {
@@ -131,7 +133,7 @@ impl Engine {
     pub(super) fn end_parking(&mut self) {
         let mut funds = self.funds.lock();
         for (asset, used) in &mut self.used {
-            let was_shared = used.lost_race_at.take_if(|at| at.elapsed() >= SHARED_FOR).is_some();
+            let was_shared = used.lost_race_at.take_if(|at| at.elapsed() >= SHARING_TIMEOUT).is_some();
             if was_shared || (used.lost_race_at.is_none() && !used.is_busy()) {
                 funds.unshare(asset);
             }

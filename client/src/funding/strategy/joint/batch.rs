@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::super::attempt::may_succeed_later;
 use super::super::outbox::PendingDelivery;
 use super::super::request::{Settled, Unsettled};
-use super::super::reservation::Loan;
+use super::super::reservation::FundsReservation;
 use super::super::swapper::result_of;
 use super::{JointFault, JointParties, JointSwap};
 use crate::connection::rebuild::Rebuilds;
@@ -26,7 +26,7 @@ pub(super) struct SwapBatch {
 }
 
 /// The result of a swap transaction, as reported to the queue.
-pub(super) struct BatchEnd {
+pub(super) struct BatchResult {
     /// The number of swaps in the transaction.
     pub(super) swaps: usize,
     pub(super) latency: Duration,
@@ -34,7 +34,7 @@ pub(super) struct BatchEnd {
     pub(super) again: Vec<JointSwap>,
 }
 
-enum Sent {
+enum SendResult {
     Committed(Settled, Option<PendingDelivery>),
     /// A party's keys are retired, so the outcome is unknown until the transaction expires.
     Unauthorised(Unresolved),
@@ -43,24 +43,24 @@ enum Sent {
 impl SwapBatch {
     /// Sends the swaps, funded by one reservation per party in ascending order of party.
     #[compiled_once]
-    pub(super) async fn execute(self, loans: Vec<Loan>) -> BatchEnd {
+    pub(super) async fn execute(self, loans: Vec<FundsReservation>) -> BatchResult {
         let (started, swaps) = (Instant::now(), self.swaps.len());
         let result = self.send(loans).await;
         let latency = started.elapsed();
         let again = match result {
-            Ok(Sent::Unauthorised(token)) => self.retry_without_waiting(token),
-            Ok(Sent::Committed(settled, delivery)) => {
+            Ok(SendResult::Unauthorised(token)) => self.retry_without_waiting(token),
+            Ok(SendResult::Committed(settled, delivery)) => {
                 self.respond_settled(&settled, delivery);
                 Vec::new()
             }
             Err(fault) => self.handle_failure(fault).await,
         };
-        BatchEnd { swaps, latency, again }
+        BatchResult { swaps, latency, again }
     }
 
     /// Sends the transaction, rebuilding it if its validity or head is outdated. Returns after all reservations have
     /// ended.
-    async fn send(&self, loans: Vec<Loan>) -> Result<Sent, JointFault> {
+    async fn send(&self, loans: Vec<FundsReservation>) -> Result<SendResult, JointFault> {
         let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
         let mut rebuilds = Rebuilds::default();
         loop {
@@ -78,7 +78,7 @@ impl SwapBatch {
                 for (loan, swapper) in loans.into_iter().zip(&self.parties.swappers) {
                     swapper.abandon(loan).await;
                 }
-                return Ok(Sent::Unauthorised(token.clone()));
+                return Ok(SendResult::Unauthorised(token.clone()));
             }
             if rebuilds.should_rebuild(&self.parties.sending.sender.client, &outcome) {
                 continue;
@@ -88,12 +88,12 @@ impl SwapBatch {
                 loan.conclude(&swapper.sender, &body, outcome.clone()).await;
             }
             return result_of(outcome)
-                .map(|settled| Sent::Committed(settled, delivery))
+                .map(|settled| SendResult::Committed(settled, delivery))
                 .map_err(|reason| JointFault { party, reason });
         }
     }
 
-    async fn build_and_sign(&self, loans: &[Loan]) -> Result<(SignedTransaction, Body), JointFault> {
+    async fn build_and_sign(&self, loans: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
         let of_nobody = |reason| JointFault { party: None, reason };
         let transaction = self.parties.sending.sender.client.begin().await;
         let mut transaction = transaction.map_err(Unsettled::Refused).map_err(of_nobody)?;
@@ -103,7 +103,7 @@ impl SwapBatch {
                 transaction.reference(*party, reference.clone());
             }
         }
-        for (Loan { funds, .. }, swapper) in loans.iter().zip(&self.parties.swappers) {
+        for (FundsReservation { funds, .. }, swapper) in loans.iter().zip(&self.parties.swappers) {
             transaction.spend_all(&funds.claim);
             for grant in &funds.grants {
                 transaction.under_grant(grant);
@@ -189,7 +189,7 @@ impl SwapBatch {
 }
 
 /// The party whose position was spent, or whose grant was revoked.
-pub(in crate::funding::strategy) fn owner_of_cause(rejection: &Rejection, loans: &[Loan]) -> Option<Party> {
+pub(in crate::funding::strategy) fn owner_of_cause(rejection: &Rejection, loans: &[FundsReservation]) -> Option<Party> {
     let gone = if let Rejection::ReferenceSpent { output, .. } | Rejection::ReferenceUnknown { output, .. } = rejection
     {
         *output

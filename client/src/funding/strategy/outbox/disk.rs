@@ -39,12 +39,12 @@ pub trait OutboxDisk: Send + Sync + Debug + 'static {
 
 /// A local directory that is locked for the exclusive use of one outbox.
 #[derive(Debug)]
-pub(super) struct LockedFolder {
+pub(super) struct LockedDirectory {
     /// The lock file, which holds the lock while it is open.
     _lock: File,
 }
 
-impl LockedFolder {
+impl LockedDirectory {
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         let lock = File::create(folder.join(LOCK_FILE))?;
@@ -61,7 +61,7 @@ impl LockedFolder {
     }
 }
 
-impl OutboxDisk for LockedFolder {
+impl OutboxDisk for LockedDirectory {
     fn execute(&self, runtime: &Handle, job: Box<dyn FnOnce() + Send>) {
         drop(runtime.spawn_blocking(job));
     }

@@ -29,7 +29,7 @@ impl RocksDetached {
         let path = generation_path(shared.directory.path(), generation);
         let opened = match content {
             DetachedContent::Empty => Generation::open(path.clone(), true, OPTIONS),
-            DetachedContent::Present => shared.content().copy_to(&path).and_then(|()| open_copy(&path)),
+            DetachedContent::Current => shared.content().copy_to(&path).and_then(|()| open_copy(&path)),
             DetachedContent::Checkpoint(source) => link(source, &path).and_then(|()| open_copy(&path)),
         };
         // if the removal fails, the directory is removed at the next start

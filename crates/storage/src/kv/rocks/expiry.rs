@@ -16,8 +16,8 @@ use crate::{RowExpiry, StorageFault, Table};
 
 /// The maximum number of a table's files deleted in one call, because the caller blocks meanwhile. A flush adds only
 /// one file.
-const FILES_MAX: usize = 16;
-const NAME: &CStr = c"expired";
+const DELETED_FILES_MAX: usize = 16;
+const FILTER_NAME: &CStr = c"expired";
 
 /// The row expiry of each table and the compaction pacing state, shared with the compaction threads.
 #[derive(Clone, Default)]
@@ -34,40 +34,40 @@ impl Expiries {
 
     /// Installs a compaction filter that drops the table's expired rows and paces its compactions.
     pub(crate) fn filter(&self, table: Table, options: &mut Options) {
-        options.set_compaction_filter_factory(Merges { table, expiries: self.clone() });
+        options.set_compaction_filter_factory(ExpiryFilterFactory { table, expiries: self.clone() });
     }
 }
 
-struct Merges {
+struct ExpiryFilterFactory {
     table: Table,
     expiries: Expiries,
 }
 
-impl CompactionFilterFactory for Merges {
-    type Filter = Merge;
+impl CompactionFilterFactory for ExpiryFilterFactory {
+    type Filter = ExpiryFilter;
 
     /// Creates the filter for a compaction, and lowers the priority of its thread unless the compaction is manual.
     /// RocksDB itself offers only the lowest priority, at which compactions would starve.
-    fn create(&mut self, context: CompactionFilterContext) -> Merge {
+    fn create(&mut self, context: CompactionFilterContext) -> ExpiryFilter {
         if !context.is_manual_compaction {
             Priority::Background.apply_to_thread();
         }
         let expiry = self.expiries.by_table.read().unwrap_or_else(PoisonError::into_inner).get(&self.table).cloned();
-        Merge { expiry, paced: (!context.is_manual_compaction).then(|| self.expiries.pace.begin()) }
+        ExpiryFilter { expiry, paced: (!context.is_manual_compaction).then(|| self.expiries.pace.begin()) }
     }
 
     fn name(&self) -> &CStr {
-        NAME
+        FILTER_NAME
     }
 }
 
 /// The filter for one compaction, with the row expiry in force when the compaction began.
-struct Merge {
+struct ExpiryFilter {
     expiry: Option<Arc<RowExpiry>>,
     paced: Option<PacedCompaction>,
 }
 
-impl CompactionFilter for Merge {
+impl CompactionFilter for ExpiryFilter {
     fn filter(&mut self, _level: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
         if let Some(paced) = &mut self.paced {
             paced.advance(key.len() + value.len());
@@ -77,7 +77,7 @@ impl CompactionFilter for Merge {
     }
 
     fn name(&self) -> &CStr {
-        NAME
+        FILTER_NAME
     }
 }
 
@@ -89,8 +89,10 @@ impl Generation {
         let before = self.expiries.set(table, expiry);
         if before.is_none() && merges::is_history(table) {
             let period = merges::rewrite_period_seconds().to_string();
-            let set = self
-                .set_options_cf(self.family(table), &[merges::WITH_EXPIRY, ("periodic_compaction_seconds", &period)]);
+            let set = self.set_options_cf(
+                self.family(table),
+                &[merges::EXPIRY_COMPACTION_OPTION, ("periodic_compaction_seconds", &period)],
+            );
             set.map_err(self.failed("preparing to remove pruned history"))?;
         }
         Ok(())
@@ -103,7 +105,7 @@ impl Generation {
         let mut ends: Vec<Vec<u8>> =
             files.filter_map(|file| file.end_key).filter(|end| end.as_slice() < first).collect();
         ends.sort_unstable();
-        ends.truncate(FILES_MAX);
+        ends.truncate(DELETED_FILES_MAX);
         ends.pop().map_or(Ok(()), |last| self.delete_file_in_range_cf(self.family(table), Vec::new(), last))
     }
 }

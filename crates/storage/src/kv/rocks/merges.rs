@@ -14,21 +14,23 @@ use super::Generation;
 use crate::Table;
 
 /// The number of sorted runs at which compaction begins in the tables of unspent outputs.
-const LIVE_RUNS_MAX: i32 = 8;
+const UNSPENT_RUNS_MAX: i32 = 8;
 /// The size of the level that absorbs the flushes of `Meta`, `Tiles` and `Attestations`, and of its files. Every flush spans several
 /// key ranges of these tables, so with RocksDB's default of 256 MiB, every fourth flush would rewrite that much.
 const FIRST_LEVEL_BYTES: u64 = 8 << 20;
 /// The range for the number of history runs that one compaction merges. Each process picks a random value, so that
 /// replicas do not all compact at once.
-const PERIODS_MERGED: Range<u8> = 12..17;
+const MERGE_WIDTH_RANGE: Range<u8> = 12..17;
 /// The number of sorted runs in a history table beyond which the newest runs are merged regardless of their sizes.
 const HISTORY_RUNS_MAX: i32 = 36;
 /// Sorted runs at which flushes are slowed down: more than accumulate while the largest runs are being merged.
-const RUNS_SLOW: i32 = 100;
-const _: () = assert!(2 * HISTORY_RUNS_MAX < RUNS_SLOW, "compaction begins long before flushes are slowed down");
+const WRITE_SLOWDOWN_RUNS: i32 = 100;
+const _: () =
+    assert!(2 * HISTORY_RUNS_MAX < WRITE_SLOWDOWN_RUNS, "compaction begins long before flushes are slowed down");
 /// The compaction option for a table whose rows expire: all runs are merged when the newer runs are twice as large as
 /// the oldest. Only such a full compaction frees the oldest run's disk space.
-pub(super) const WITH_EXPIRY: (&str, &str) = ("compaction_options_universal", "{max_size_amplification_percent=200}");
+pub(super) const EXPIRY_COMPACTION_OPTION: (&str, &str) =
+    ("compaction_options_universal", "{max_size_amplification_percent=200}");
 
 /// Whether a table's rows never change, and do not come in the order of their keys.
 pub(super) fn is_history(table: Table) -> bool {
@@ -41,7 +43,7 @@ impl Generation {
         let surplus = |table| {
             let files =
                 self.property_int_value_cf(self.family(table), rocksdb::properties::num_files_at_level(0)).ok()??;
-            let usual = if is_history(table) { HISTORY_RUNS_MAX } else { LIVE_RUNS_MAX };
+            let usual = if is_history(table) { HISTORY_RUNS_MAX } else { UNSPENT_RUNS_MAX };
             files.checked_sub(usual.unsigned_abs().into())
         };
         Table::ALL.into_iter().filter_map(surplus).max().unwrap_or_default()
@@ -53,7 +55,7 @@ pub(super) fn options(table: Table) -> Options {
     let mut family = if is_history(table) { by_period() } else { Options::default() };
     if matches!(table, Table::Live | Table::Owners) {
         family.set_compaction_style(DBCompactionStyle::Universal);
-        family.set_level_zero_file_num_compaction_trigger(LIVE_RUNS_MAX);
+        family.set_level_zero_file_num_compaction_trigger(UNSPENT_RUNS_MAX);
     }
     if matches!(table, Table::Meta | Table::Tiles | Table::Attestations) {
         family.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
@@ -61,8 +63,8 @@ pub(super) fn options(table: Table) -> Options {
     }
     // All tables are flushed together, so a write stall in any table would stall the log. Only the number of runs is
     // limited, because the bytes that await compaction grow with the ledger.
-    family.set_level_zero_slowdown_writes_trigger(RUNS_SLOW);
-    family.set_level_zero_stop_writes_trigger(2 * RUNS_SLOW);
+    family.set_level_zero_slowdown_writes_trigger(WRITE_SLOWDOWN_RUNS);
+    family.set_level_zero_stop_writes_trigger(2 * WRITE_SLOWDOWN_RUNS);
     family.set_soft_pending_compaction_bytes_limit(0);
     family.set_hard_pending_compaction_bytes_limit(0);
     family.set_level_compaction_dynamic_level_bytes(true);
@@ -81,7 +83,7 @@ pub(super) fn rewrite_period_seconds() -> u64 {
 
 fn by_period() -> Options {
     let [drawn, ..] = RandomState::new().hash_one(0).to_le_bytes();
-    let width = i32::from(PERIODS_MERGED.start + drawn % (PERIODS_MERGED.end - PERIODS_MERGED.start));
+    let width = i32::from(MERGE_WIDTH_RANGE.start + drawn % (MERGE_WIDTH_RANGE.end - MERGE_WIDTH_RANGE.start));
     // the bindings have no setter for the limit of runs
     let text = format!(
         "compaction_options_universal={{min_merge_width={width};max_merge_width={width};max_read_amp={HISTORY_RUNS_MAX};\

@@ -11,7 +11,7 @@ use super::checksums::{FileDigest, InspectedDatabase, changed, is_as_written};
 use super::{RocksInner, generation_path};
 use crate::{
     StorageFault,
-    directory::{self, PARTIAL},
+    directory::{self, PARTIAL_SUFFIX},
     snapshot::{FileEntry, Manifest, SnapshotSink},
     uncached,
 };
@@ -35,7 +35,7 @@ impl Restore {
     pub(super) fn begin(shared: Arc<RocksInner>, manifest: Manifest) -> Result<Self, StorageFault> {
         let generation = shared.new_generation();
         let mut staging = generation_path(shared.directory.path(), generation).into_os_string();
-        staging.push(PARTIAL);
+        staging.push(PARTIAL_SUFFIX);
         let restore = Self {
             shared,
             manifest,

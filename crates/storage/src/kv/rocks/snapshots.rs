@@ -23,14 +23,14 @@ use seams::stages::Stage;
 use super::checksums::{FileDigest, InspectedDatabase, is_as_written};
 use crate::{
     StorageFault, directory,
-    directory::PARTIAL,
-    kv::SNAPSHOTS_KEPT,
+    directory::PARTIAL_SUFFIX,
+    kv::SNAPSHOTS_RETAINED,
     snapshot::{FileEntry, Manifest, SnapshotSource},
     uncached,
 };
 
-const MANIFEST: &str = "MANIFEST.seriatim";
-const VERIFIED: &str = "VERIFIED.seriatim";
+const MANIFEST_FILE: &str = "MANIFEST.seriatim";
+const VERIFIED_FILE: &str = "VERIFIED.seriatim";
 /// The longest pause between two pieces of a file that is being hashed.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
@@ -64,7 +64,7 @@ impl Snapshots {
         // release 0.4.0 moved files here before deleting them
         drop(directory::remove(&path.with_file_name("trash")));
         let mut numbers = numbers(&path)?;
-        let surplus = numbers.len().saturating_sub(SNAPSHOTS_KEPT);
+        let surplus = numbers.len().saturating_sub(SNAPSHOTS_RETAINED);
         for number in numbers.drain(..surplus) {
             directory::remove(&path.join(number.to_string()))?;
         }
@@ -106,7 +106,7 @@ impl Snapshots {
         let previous = self.stored().last().cloned();
         let number = previous.as_ref().map_or(1, |newest| newest.number.saturating_add(1));
         let path = self.path.join(number.to_string());
-        let partial = self.path.join(format!("{number}{PARTIAL}"));
+        let partial = self.path.join(format!("{number}{PARTIAL_SUFFIX}"));
         directory::discard_partial(&self.path)?;
         let _activity = Stage::Snapshot.activity("creating a snapshot");
         fill(&partial)?;
@@ -116,14 +116,14 @@ impl Snapshots {
             Some(&manifest),
             "a manifest can be read again"
         );
-        directory::replace_file(&partial.join(MANIFEST), &manifest.encode())?;
-        directory::replace_file(&partial.join(VERIFIED), manifest.digest().to_hex().as_bytes())?;
+        directory::replace_file(&partial.join(MANIFEST_FILE), &manifest.encode())?;
+        directory::replace_file(&partial.join(VERIFIED_FILE), manifest.digest().to_hex().as_bytes())?;
         directory::sync_all(&partial)?;
         directory::rename(&partial, &path)?;
         let created = Arc::new(StoredSnapshot::new(number, path, manifest, true));
         let mut stored = self.stored();
         stored.push(Arc::clone(&created));
-        let surplus = stored.len().saturating_sub(SNAPSHOTS_KEPT);
+        let surplus = stored.len().saturating_sub(SNAPSHOTS_RETAINED);
         for old in stored.drain(..surplus) {
             old.retired.store(true, Ordering::Release);
         }
@@ -144,7 +144,7 @@ impl StoredSnapshot {
         let path = parent.join(number.to_string());
         let corrupt = |detail: &str| StorageFault::corruption(&path, format!("snapshot {number}"), detail);
         let encoded =
-            directory::read_optional(&path.join(MANIFEST))?.ok_or_else(|| corrupt("its manifest is missing"))?;
+            directory::read_optional(&path.join(MANIFEST_FILE))?.ok_or_else(|| corrupt("its manifest is missing"))?;
         let manifest = Manifest::decode(&encoded).ok_or_else(|| corrupt("its manifest is not readable"))?;
         for file in manifest.files() {
             let found = fs::metadata(path.join(file.name())).map(|found| found.len());
@@ -152,7 +152,7 @@ impl StoredSnapshot {
                 return Err(corrupt(&format!("{} is missing or has the wrong length", file.name())));
             }
         }
-        let digest = directory::read_optional(&path.join(VERIFIED))?;
+        let digest = directory::read_optional(&path.join(VERIFIED_FILE))?;
         if digest.as_ref().is_some_and(|digest| digest != manifest.digest().to_hex().as_bytes()) {
             return Err(corrupt("its manifest has changed since it was written"));
         }

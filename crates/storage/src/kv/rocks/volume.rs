@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use super::snapshots::Snapshots;
 use super::{
-    FORMAT, GENERATION, KvOptions, POINTER, RocksKv, SNAPSHOTS, current_generation, generation_path, point_to,
+    FORMAT, GENERATION_PREFIX, KvOptions, POINTER_FILE, RocksKv, SNAPSHOTS_DIRECTORY, current_generation,
+    generation_path, point_to,
 };
-use crate::directory::{self, Directory, PARTIAL};
+use crate::directory::{self, Directory, PARTIAL_SUFFIX};
 use crate::{KvStore, KvVolume, SnapshotSource, StorageFault};
 
-const STAGED: &str = "repair";
-const QUARANTINE: &str = "quarantine";
+const STAGING_DIRECTORY: &str = "repair";
+const QUARANTINE_DIRECTORY: &str = "quarantine";
 
 /// [`KvVolume`] for a [`RocksKv`].
 #[derive(Debug, Clone)]
@@ -32,10 +33,13 @@ pub struct RocksVolume {
 
 impl RocksVolume {
     fn quarantine(&self) -> Result<(), StorageFault> {
-        let (partial, target) = (self.path.join(format!("{QUARANTINE}{PARTIAL}")), self.path.join(QUARANTINE));
+        let (partial, target) = (
+            self.path.join(format!("{QUARANTINE_DIRECTORY}{PARTIAL_SUFFIX}")),
+            self.path.join(QUARANTINE_DIRECTORY),
+        );
         directory::create(&partial)?;
         for name in directory::names(&self.path)? {
-            if name.starts_with(GENERATION) || [POINTER, SNAPSHOTS].contains(&name.as_str()) {
+            if name.starts_with(GENERATION_PREFIX) || [POINTER_FILE, SNAPSHOTS_DIRECTORY].contains(&name.as_str()) {
                 link_tree(&self.path.join(&name), &partial.join(&name))?;
             }
         }
@@ -48,33 +52,33 @@ impl RocksVolume {
 impl KvVolume for RocksVolume {
     fn open(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
         let store = RocksKv::open(&self.path, &self.identity, self.options)?;
-        remove_atomically(&self.path.join(STAGED))?;
+        remove_atomically(&self.path.join(STAGING_DIRECTORY))?;
         Ok(Arc::new(store))
     }
 
     fn checkpoints(&self) -> Vec<Arc<dyn SnapshotSource>> {
-        Snapshots::readable(&self.path.join(SNAPSHOTS))
+        Snapshots::readable(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 
     fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
         let _lock = Directory::claim(&self.path, FORMAT, &self.identity)?;
-        remove_atomically(&self.path.join(STAGED))?;
-        Ok(Arc::new(RocksKv::open(&self.path.join(STAGED), &self.identity, self.options)?))
+        remove_atomically(&self.path.join(STAGING_DIRECTORY))?;
+        Ok(Arc::new(RocksKv::open(&self.path.join(STAGING_DIRECTORY), &self.identity, self.options)?))
     }
 
     fn promote_staged(&self) -> Result<(), StorageFault> {
         let _lock = Directory::claim(&self.path, FORMAT, &self.identity)?;
-        let staged = Directory::claim(&self.path.join(STAGED), FORMAT, &self.identity)?;
+        let staged = Directory::claim(&self.path.join(STAGING_DIRECTORY), FORMAT, &self.identity)?;
         assert!(!staged.is_fresh(), "only a staged store is promoted");
         self.quarantine()?;
         let names = directory::names(&self.path)?;
-        let used = names.iter().filter_map(|name| name.strip_prefix(GENERATION)?.parse::<u64>().ok());
+        let used = names.iter().filter_map(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<u64>().ok());
         let next = used.max().unwrap_or_default().saturating_add(1);
         let prepared = generation_path(staged.path(), current_generation(&staged)?);
         directory::rename(&prepared, &generation_path(&self.path, next))?;
         point_to(&self.path, next)?;
         // The snapshots share the corrupt files. The next `open` removes the old generation and what is left of the staged store.
-        remove_atomically(&self.path.join(SNAPSHOTS))
+        remove_atomically(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 
     fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
@@ -101,7 +105,7 @@ fn remove_atomically(path: &Path) -> Result<(), StorageFault> {
     if !path.exists() {
         return Ok(());
     }
-    let doomed = path.with_file_name(format!("removed{PARTIAL}"));
+    let doomed = path.with_file_name(format!("removed{PARTIAL_SUFFIX}"));
     directory::rename(path, &doomed)?;
     directory::remove(&doomed)
 }

@@ -29,7 +29,7 @@ use crate::{
 pub(super) const HEADER_MARKER: u64 = u64::from_be_bytes(*b"segment1");
 const EXTENSION: &str = "segment";
 /// A buffer larger than this is freed after the write.
-const BUFFER_BYTES_KEPT: usize = 4 << 20;
+const RETAINED_BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The first write to a preallocated block changes metadata, which a sync then has to write too. So a small write that
 /// reaches a new block is extended with zeros to this many bytes, and the next ones only overwrite.
@@ -39,7 +39,7 @@ const _: () = assert!(BLOCK_BYTES.is_multiple_of(frame::ALIGNMENT), "frames are 
 
 /// The state of the log when a segment began.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Header {
+pub(super) struct SegmentHeader {
     /// The segment's number. Numbers are consecutive.
     pub(super) number: u64,
     /// The random value from which the markers of this segment's frames are derived; see [`marker`].
@@ -67,7 +67,7 @@ pub(super) fn number_of(name: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct ScannedSegment {
     pub(super) path: PathBuf,
-    pub(super) header: Header,
+    pub(super) header: SegmentHeader,
     pub(super) content: Bytes,
     /// Offset of the first frame after the header.
     pub(super) begin: usize,
@@ -92,7 +92,7 @@ pub(super) fn read(directory: &Path, number: u64) -> Result<ScannedSegment, Stor
     let damaged = |detail: &str| StorageFault::corruption(&path, format!("the header of log segment {number}"), detail);
     let range = frame::find(&content, 0, HEADER_MARKER).ok_or_else(|| damaged("its checksum does not match"))?;
     let begin = range.end.next_multiple_of(frame::ALIGNMENT);
-    let header: Header = borsh::from_slice(&content[range]).map_err(|error| damaged(&error.to_string()))?;
+    let header: SegmentHeader = borsh::from_slice(&content[range]).map_err(|error| damaged(&error.to_string()))?;
     if header.number != number {
         return Err(damaged(&format!("it is the header of segment {}", header.number)));
     }
@@ -101,7 +101,7 @@ pub(super) fn read(directory: &Path, number: u64) -> Result<ScannedSegment, Stor
 
 /// The segment that is being written.
 #[derive(Debug)]
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     file: File,
     path: PathBuf,
     number: u64,
@@ -111,19 +111,19 @@ pub(super) struct Active {
     /// The end of the blocks that have been written, with frames or with zeros.
     written: usize,
     capacity: usize,
-    tail: Tail,
+    tail: TailBuffer,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Creates a segment and makes it durable with its header. It has space for at least `frame_bytes` bytes of frames.
     pub(super) fn create(
         directory: &Path,
-        header: &Header,
+        header: &SegmentHeader,
         segment_bytes: usize,
         frame_bytes: usize,
     ) -> Result<Self, StorageFault> {
         let path = path_of(directory, header.number);
-        let unfinished = directory.join(format!("{:020}{}", header.number, directory::PARTIAL));
+        let unfinished = directory.join(format!("{:020}{}", header.number, directory::PARTIAL_SUFFIX));
         let failed = |error| StorageFault::from_io(error, "creating a log segment", &unfinished);
         let content = frame::wrap(HEADER_MARKER, &borsh::to_vec(header).expect("writing to a Vec cannot fail"));
         let needed = (content.len() + frame_bytes + frame::ALIGNMENT).next_multiple_of(BLOCK_BYTES);
@@ -144,7 +144,7 @@ impl Active {
             end: 0,
             written: 0,
             capacity,
-            tail: Tail::default(),
+            tail: TailBuffer::default(),
         };
         active.tail.reserve(content.len()).extend_from_slice(&content);
         active.write_tail()?;
@@ -258,13 +258,13 @@ fn allocate(file: &File, bytes: usize) -> io::Result<()> {
 /// The bytes still to be written, from the start of the last partial block on. Their address is a multiple of the
 /// block size, as direct writes require.
 #[derive(Debug, Default)]
-struct Tail {
+struct TailBuffer {
     memory: Vec<u8>,
     /// Offset of the first aligned byte in `memory`.
     from: usize,
 }
 
-impl Tail {
+impl TailBuffer {
     /// Returns the buffer, with capacity for `additional` bytes and for the padding of the last block.
     fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
         let needed = (self.length() + more).next_multiple_of(BLOCK_BYTES);
@@ -301,7 +301,7 @@ impl Tail {
         let begin = self.from + content - partial;
         self.memory.copy_within(begin..begin + partial, self.from);
         self.memory.truncate(self.from + partial);
-        if self.memory.capacity() > BUFFER_BYTES_KEPT {
+        if self.memory.capacity() > RETAINED_BUFFER_BYTES_MAX {
             self.move_to(BLOCK_BYTES);
         }
     }

@@ -14,18 +14,18 @@ use bytes::Bytes;
 use crate::{LogOp, MetaKey, record};
 
 /// The size of a frame's header (marker, length and checksum), which precedes the operations.
-pub(super) const HEAD_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 /// Frames begin at multiples of this.
 pub(super) const ALIGNMENT: usize = 8;
 
-const PUT: u8 = 1;
-const TRUNCATE: u8 = 2;
-const PURGE: u8 = 3;
-const META: u8 = 4;
+const PUT_TAG: u8 = 1;
+const TRUNCATE_TAG: u8 = 2;
+const PURGE_TAG: u8 = 3;
+const META_TAG: u8 = 4;
 
 /// Length of a frame with these operations, without the padding after it.
 pub(super) fn length_of<'a>(ops: impl Iterator<Item = &'a LogOp>) -> usize {
-    ops.fold(HEAD_BYTES, |length, op| length + op_length(op))
+    ops.fold(HEADER_BYTES, |length, op| length + op_length(op))
 }
 
 fn op_length(op: &LogOp) -> usize {
@@ -40,29 +40,29 @@ fn op_length(op: &LogOp) -> usize {
 /// in order.
 pub(super) fn encode<'a>(buffer: &mut Vec<u8>, marker: u64, ops: impl Iterator<Item = &'a LogOp>) -> Vec<Range<usize>> {
     let begin = buffer.len();
-    buffer.extend_from_slice(&[0; HEAD_BYTES]);
+    buffer.extend_from_slice(&[0; HEADER_BYTES]);
     let mut records = Vec::new();
     for op in ops {
         match op {
             LogOp::Put { index, record } => {
-                buffer.push(PUT);
+                buffer.push(PUT_TAG);
                 put_length(buffer, record::FRAME_BYTES + record.len());
                 let from = buffer.len();
                 record::seal_into(buffer, *index, record);
                 records.push(from - begin..buffer.len() - begin);
             }
-            LogOp::TruncateFrom(index) => put_index(buffer, TRUNCATE, *index),
-            LogOp::PurgeThrough(index) => put_index(buffer, PURGE, *index),
+            LogOp::TruncateFrom(index) => put_index(buffer, TRUNCATE_TAG, *index),
+            LogOp::PurgeThrough(index) => put_index(buffer, PURGE_TAG, *index),
             LogOp::PutMeta { key, value } => {
-                buffer.extend_from_slice(&[META, key.code()]);
+                buffer.extend_from_slice(&[META_TAG, key.code()]);
                 put_length(buffer, value.len());
                 buffer.extend_from_slice(value);
             }
         }
     }
-    let operations = buffer.len() - begin - HEAD_BYTES;
-    let head = head(marker, operations, &buffer[begin + HEAD_BYTES..]);
-    buffer[begin..begin + HEAD_BYTES].copy_from_slice(&head);
+    let operations = buffer.len() - begin - HEADER_BYTES;
+    let head = head(marker, operations, &buffer[begin + HEADER_BYTES..]);
+    buffer[begin..begin + HEADER_BYTES].copy_from_slice(&head);
     buffer.resize(begin + (buffer.len() - begin).next_multiple_of(ALIGNMENT), 0);
     records
 }
@@ -88,13 +88,13 @@ fn length_field(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("a group of batches is far below 4 GiB").to_be_bytes()
 }
 
-fn head(marker: u64, length: usize, operations: &[u8]) -> [u8; HEAD_BYTES] {
+fn head(marker: u64, length: usize, operations: &[u8]) -> [u8; HEADER_BYTES] {
     let (marker, length) = (marker.to_be_bytes(), length_field(length));
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&marker);
     hasher.update(&length);
     hasher.update(operations);
-    let mut head = [0; HEAD_BYTES];
+    let mut head = [0; HEADER_BYTES];
     head[..8].copy_from_slice(&marker);
     head[8..12].copy_from_slice(&length);
     head[12..].copy_from_slice(&hasher.finalize().to_be_bytes());
@@ -103,12 +103,12 @@ fn head(marker: u64, length: usize, operations: &[u8]) -> [u8; HEAD_BYTES] {
 
 /// Returns the byte range of the operations, if a valid frame with this marker begins at `offset`.
 pub(super) fn find(content: &[u8], at: usize, marker: u64) -> Option<Range<usize>> {
-    let stored = content.get(at..)?.first_chunk::<HEAD_BYTES>()?;
+    let stored = content.get(at..)?.first_chunk::<HEADER_BYTES>()?;
     if stored[..8] != marker.to_be_bytes() {
         return None;
     }
     let length = usize::try_from(u32::from_be_bytes(*stored[8..].first_chunk()?)).ok()?;
-    let operations = at + HEAD_BYTES..(at + HEAD_BYTES).checked_add(length)?;
+    let operations = at + HEADER_BYTES..(at + HEADER_BYTES).checked_add(length)?;
     (head(marker, length, content.get(operations.clone())?) == *stored).then_some(operations)
 }
 
@@ -125,18 +125,18 @@ pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(L
     while at < operations.end {
         let kind = content[take(&mut at, 1)?][0];
         let op = match kind {
-            PUT => {
+            PUT_TAG => {
                 let range = length_at(content, take(&mut at, 4)?).and_then(|length| take(&mut at, length))?;
                 let index = u64::from_be_bytes(*content[range.clone()].first_chunk()?);
                 let record = record::unseal(index, &content.slice(range.clone())).ok()?;
                 (LogOp::Put { index, record }, range)
             }
-            TRUNCATE | PURGE => {
+            TRUNCATE_TAG | PURGE_TAG => {
                 let range = take(&mut at, 8)?;
                 let index = u64::from_be_bytes(*content[range.clone()].first_chunk()?);
-                (if kind == TRUNCATE { LogOp::TruncateFrom(index) } else { LogOp::PurgeThrough(index) }, range)
+                (if kind == TRUNCATE_TAG { LogOp::TruncateFrom(index) } else { LogOp::PurgeThrough(index) }, range)
             }
-            META => {
+            META_TAG => {
                 let code = content[take(&mut at, 1)?][0];
                 let key = MetaKey::from_code(code)?;
                 let range = length_at(content, take(&mut at, 4)?).and_then(|length| take(&mut at, length))?;
@@ -201,7 +201,7 @@ mod tests {
         let length = length_of(batch().ops().iter());
         assert!(find(&bytes, 0, 0x0102).is_some());
         assert!(find(&bytes, 0, 0x0103).is_none());
-        assert!(find(&[0; HEAD_BYTES], 0, 0).is_none(), "recovery skips zeros, whatever the marker");
+        assert!(find(&[0; HEADER_BYTES], 0, 0).is_none(), "recovery skips zeros, whatever the marker");
         assert!(find(&bytes[..length - 1], 0, 0x0102).is_none());
         for position in 0..length {
             let mut damaged = bytes.clone();

@@ -114,7 +114,7 @@ fn check_complete(durable: &DurableLog, directory: &Path) -> Result<(), StorageF
     }
     let index = if known.start == begin { known.end } else { begin };
     debug_assert!(index <= last, "the indexed entries lie inside the extent");
-    Err(StorageFault::Hole { location: directory.to_path_buf(), index, begin, end: durable.extent.end() })
+    Err(StorageFault::MissingEntry { location: directory.to_path_buf(), index, begin, end: durable.extent.end() })
 }
 
 fn damaged(found: &ScannedSegment, at: usize, detail: &str) -> StorageFault {

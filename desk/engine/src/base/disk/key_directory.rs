@@ -26,9 +26,9 @@ const STEM_BYTES_MAX: usize = 255 - ".key".len();
 /// `A%2FS.key` the key of `A/S`. After a rotation, `alice.party` lists the current keys. A policy key file does not
 /// define a party.
 #[derive(Debug)]
-pub struct KeyFolder(pub PathBuf);
+pub struct KeyDirectory(pub PathBuf);
 
-impl KeyFolder {
+impl KeyDirectory {
     /// The name of the party whose key is in a file with this stem.
     ///
     /// # Errors
@@ -98,7 +98,7 @@ impl KeyFolder {
     }
 }
 
-impl KeyService for KeyFolder {
+impl KeyService for KeyDirectory {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let _lock = self.lock();
         let (mut signers, mut seen) = (BTreeMap::<String, Arc<dyn Signer>>::new(), BTreeMap::new());

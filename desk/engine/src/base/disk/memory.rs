@@ -183,7 +183,7 @@ impl DeskDisk for MemoryDisk {
     }
 
     fn scratch_file(&self, _path: &Path) -> io::Result<Arc<dyn ScratchFile>> {
-        Ok(Arc::new(MemoryScratch::default()))
+        Ok(Arc::new(MemoryScratchFile::default()))
     }
 }
 
@@ -233,9 +233,9 @@ impl Worker for TaskWorker {
 }
 
 #[derive(Debug, Default)]
-struct MemoryScratch(Mutex<Vec<u8>>);
+struct MemoryScratchFile(Mutex<Vec<u8>>);
 
-impl ScratchFile for MemoryScratch {
+impl ScratchFile for MemoryScratchFile {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         lock(&self.0).extend(bytes);
         Ok(())

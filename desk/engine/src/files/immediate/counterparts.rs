@@ -12,14 +12,14 @@ use rusqlite::types::Type;
 use rusqlite::{OptionalExtension, Params, Result, Row, params};
 use trades::{CalendarDay, TradeDifference};
 
-use super::line_state::{LineName, references_of};
+use super::line_state::{LineIdentity, references_of};
 use super::matching::difference;
 use crate::files::planned::PlannedLine;
-use crate::files::repeats::{FileIndex, OtherLines, ReferenceUse, content_of, hash_of, integer};
+use crate::files::repeats::{FileIndex, ReferenceUse, RelatedLines, content_of, hash_of, integer};
 use crate::model::calendar::DeskTimeZone;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 
-pub(in crate::files) const TABLES: &str = "
+pub(in crate::files) const SCHEMA_SQL: &str = "
     -- `terms` are the legs, the date and the kind of quantity; `rank` counts a party's equal instructions for a trade
     CREATE TABLE sides (
         line INTEGER, party BLOB, other BLOB, trade TEXT, terms BLOB, rank INTEGER, instruction TEXT,
@@ -36,13 +36,13 @@ pub(in crate::files) const TABLES: &str = "
     CREATE INDEX paid_by_moves ON paid (moves, day);";
 
 /// The maximum number of instructions that a query examines when it searches for an unpaired instruction.
-const EXAMINED_MAX: u32 = 100;
+const CANDIDATES_MAX: u32 = 100;
 
 /// The result of searching for the counterparty's side of a message.
 #[derive(Debug, Clone)]
 pub(in crate::files) enum Counterpart {
     /// Another message in the file has matching terms.
-    Equal { line: u64, instruction: SettlementReference, others: OtherLines },
+    Equal { line: u64, instruction: SettlementReference, others: RelatedLines },
     /// Another unpaired message in the file has the same trade reference but different terms.
     Different { line: u64, how: TradeDifference, legs: Vec<Leg>, date: String },
     /// The counterparty has matching legs under this different reference.
@@ -152,7 +152,7 @@ impl FileIndex {
         Ok(None)
     }
 
-    pub(in crate::files) fn counterpart(&self, name: &LineName) -> Result<Option<Counterpart>> {
+    pub(in crate::files) fn counterpart(&self, name: &LineIdentity) -> Result<Option<Counterpart>> {
         let Some(own) = self.side_of(name)? else { return Ok(None) };
         if let Some(equal) = self.paired_with(&own)? {
             let others = self.about(&equal.instruction, &equal.party, &equal.content)?;
@@ -184,7 +184,7 @@ impl FileIndex {
         // Exclude proposals that another message in the file refers to.
         let query = "SELECT trade FROM (SELECT trade FROM proposed WHERE moves = ?1 AND party = ?2 LIMIT ?4) AS open
                      WHERE NOT EXISTS (SELECT 1 FROM sides WHERE sides.trade = open.trade AND sides.party = ?3)";
-        let row = params![own.moves, other, party, EXAMINED_MAX];
+        let row = params![own.moves, other, party, CANDIDATES_MAX];
         if let Some(trade) = self.0.prepare_cached(query)?.query_row(row, |row| row.get(0)).optional()? {
             return Ok(Some(Counterpart::OtherReference(trade)));
         }
@@ -209,7 +209,7 @@ impl FileIndex {
         Ok(self.sides("trade = ? AND party = ? AND terms = ? AND rank = ?", key)?.pop())
     }
 
-    fn side_of(&self, name: &LineName) -> Result<Option<IndexedSide>> {
+    fn side_of(&self, name: &LineIdentity) -> Result<Option<IndexedSide>> {
         let key = params![plain_text(name.own().as_str()), name.party.as_bytes()];
         Ok(self.sides("instruction = ? AND party = ?", key)?.pop())
     }
@@ -231,7 +231,7 @@ impl FileIndex {
                 is_face_amount: row.get(11)?,
             })
         };
-        let query = format!("SELECT * FROM sides WHERE {condition} LIMIT {EXAMINED_MAX}");
+        let query = format!("SELECT * FROM sides WHERE {condition} LIMIT {CANDIDATES_MAX}");
         self.0.prepare_cached(&query)?.query_map(values, side)?.collect()
     }
 }

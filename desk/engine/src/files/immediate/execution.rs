@@ -7,15 +7,15 @@ use tokio::sync::Mutex;
 use trades::{LineDue, LineReason, LineStatus, TradeDifference};
 
 use super::counterparts::Counterpart;
-use super::line_state::{LineName, Standing, instruction_of};
+use super::line_state::{LineIdentity, LineSettlement, instruction_of};
 use super::matching::{LineSide, SideWork};
 use super::stops::LineStop;
 use crate::base::error::EngineError;
-use crate::base::keyed::KeyedRef;
+use crate::base::keyed::EntryHandle;
 use crate::files::lines::FileSession;
-use crate::files::plan::{LinePlan, LineStage, LineWork, SideOfTrade, reference_taken};
+use crate::files::plan::{LinePlan, LineStage, LineWork, TradeSide, reference_taken};
 use crate::files::planned::PlannedLine;
-use crate::files::repeats::OtherLines;
+use crate::files::repeats::RelatedLines;
 use crate::files::report::LineReport;
 use crate::files::sums::{LineMovement, movements_of};
 use crate::history::view::SettlementView;
@@ -94,7 +94,7 @@ impl FileSession {
 
     async fn decide(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {
         if let Some(stop) = LineStop::of(line) {
-            if let (LineWork::Await(leg, _), [name]) = (&plan.work, line.names.as_slice()) {
+            if let (LineWork::AwaitDelivery(leg, _), [name]) = (&plan.work, line.names.as_slice()) {
                 Box::pin(self.await_delivery(line, name, leg, report)).await?;
                 if report.status == LineStatus::Settled || report.has_settled_before {
                     report.remark("already delivered, which cannot be undone");
@@ -167,7 +167,7 @@ impl FileSession {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             for delivery in self.runner.journal.deliveries_of(name.party, &name.trade).await? {
                 let found = self.runner.matcher.standings().seen_by(name.party, name.party, delivery).await?;
-                if let Some(Standing { reference, record }) = found.filter(|it| it.reference != name.trade) {
+                if let Some(LineSettlement { reference, record }) = found.filter(|it| it.reference != name.trade) {
                     return Err(EngineError::ReferenceTaken(format!(
                         "already delivered by the instruction {reference}, in transaction {}",
                         record.transaction
@@ -178,7 +178,7 @@ impl FileSession {
         Ok(())
     }
 
-    pub(in crate::files) async fn is_cancelled(&self, names: &[LineName]) -> Result<bool, EngineError> {
+    pub(in crate::files) async fn is_cancelled(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
             if self.runner.journal.is_cancelled(name.id()).await? {
                 return Ok(true);
@@ -208,9 +208,9 @@ impl FileSession {
                     (_, true) => format!("this line and line {line} disagree on whether the quantity is a face amount"),
                     _ => format!("line {line} states that {legs}"),
                 };
-                (LineReason::Differs(*how), EngineError::TradeMismatch(detail))
+                (LineReason::Mismatch(*how), EngineError::TradeMismatch(detail))
             }
-            (None, Some(Counterpart::Equal { line, others: OtherLines { different: Some(other), .. }, .. })) => {
+            (None, Some(Counterpart::Equal { line, others: RelatedLines { different: Some(other), .. }, .. })) => {
                 let detail = format!("the counterparty's lines {line} and {other} contradict each other");
                 (LineReason::Reference, EngineError::TradeMismatch(detail))
             }
@@ -241,7 +241,7 @@ impl FileSession {
             Some(Counterpart::OtherParty(third)) => {
                 let third = self.runner.matcher.names().book().party_text(third);
                 (
-                    LineReason::Differs(TradeDifference::Counterparty),
+                    LineReason::Mismatch(TradeDifference::Counterparty),
                     format!("{third} has proposed a trade under this reference"),
                 )
             }
@@ -253,7 +253,7 @@ impl FileSession {
 
     /// Dry-runs a line, detecting the failures that do not depend on available funds.
     async fn check(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {
-        if matches!(plan.work, LineWork::Await(..)) {
+        if matches!(plan.work, LineWork::AwaitDelivery(..)) {
             return Ok(());
         }
         let begun = self.check_references(line, plan).await?;
@@ -301,7 +301,7 @@ impl FileSession {
             (LineWork::Instruct(instruction), _) if line.message.is_none() => {
                 self.instruct(line, plan, instruction, report).await
             }
-            (LineWork::Await(leg, _), [name]) => Box::pin(self.await_delivery(line, name, leg, report)).await,
+            (LineWork::AwaitDelivery(leg, _), [name]) => Box::pin(self.await_delivery(line, name, leg, report)).await,
             _ => Box::pin(self.settle_sides(line, plan, report)).await,
         }
     }
@@ -340,7 +340,7 @@ impl FileSession {
         let (sides, matcher) = (sides_of(line, plan), &self.runner.matcher);
         let trade = match &plan.work {
             LineWork::Trade(sides) => sides.first(),
-            LineWork::Instruct(_) | LineWork::Await(..) | LineWork::Cancel(_) => None,
+            LineWork::Instruct(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => None,
         };
         if let Some(side) = trade.filter(|_| self.traits.has_stops && line.message.is_some()) {
             self.stop_counterparty(side).await?;
@@ -380,7 +380,7 @@ impl FileSession {
 
     /// Withdraws the counterparty's proposals that another message in the file stops (for example, by a cancellation or
     /// hold), before this side can accept them.
-    async fn stop_counterparty(&self, side: &SideOfTrade) -> Result<(), EngineError> {
+    async fn stop_counterparty(&self, side: &TradeSide) -> Result<(), EngineError> {
         let (party, other) = (side.given.payer, side.got.payer);
         if self.runner.planner.check_acts_for(&*self.caller, &other).is_err() {
             return Ok(());
@@ -393,7 +393,7 @@ impl FileSession {
             let instruction = instruction.map(str::to_owned);
             let stop = self.with_index(move |index| index.stop_of(&other, &reference, instruction)).await?;
             if let Some((instruction, stop)) = stop {
-                let name = LineName { trade: theirs.reference, ..self.named(other, &instruction, true).await? };
+                let name = LineIdentity { trade: theirs.reference, ..self.named(other, &instruction, true).await? };
                 self.withdraw(stop.0, &name, &LineStop::by(stop)).await?;
             }
         }
@@ -405,7 +405,7 @@ impl FileSession {
     async fn settle_counterpart(
         &self,
         line: &PlannedLine,
-        side: &SideOfTrade,
+        side: &TradeSide,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
         let Some((number, name, stop)) = counterpart_of(line, Some(side)) else { return Ok(false) };
@@ -424,7 +424,7 @@ impl FileSession {
         );
         match done.await {
             Err(EngineError::Insufficient(_)) => {
-                report.reason = Some(LineReason::CounterpartyLacks);
+                report.reason = Some(LineReason::CounterpartyInsufficientFunds);
                 report.remark("the counterparty has insufficient funds");
                 Ok(false)
             }
@@ -441,7 +441,7 @@ impl FileSession {
     pub(in crate::files) fn trade_lock<'a>(
         &self,
         references: impl IntoIterator<Item = &'a SettlementReference>,
-    ) -> KeyedRef<'_, Mutex<()>> {
+    ) -> EntryHandle<'_, Mutex<()>> {
         let least = references.into_iter().map(SettlementReference::as_str).min().unwrap_or_default();
         self.runner.trade_locks.of(blake3::derive_key("seriatim desk trade", least.as_bytes()))
     }
@@ -449,12 +449,12 @@ impl FileSession {
 
 /// Finds the counterparty's matching message in the file. Returns its line number, its name, and the number of any line
 /// that stops it, such as a cancellation.
-fn counterpart_of(line: &PlannedLine, side: Option<&SideOfTrade>) -> Option<(u64, LineName, Option<u64>)> {
+fn counterpart_of(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, LineIdentity, Option<u64>)> {
     let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) = (&line.counterpart, &*line.names)
     else {
         return None;
     };
-    let name = LineName { party: side?.got.payer, instruction: Some(instruction.clone()), ..own.clone() };
+    let name = LineIdentity { party: side?.got.payer, instruction: Some(instruction.clone()), ..own.clone() };
     Some((*number, name, others.stop.map(|(line, _)| line)))
 }
 
@@ -464,7 +464,7 @@ fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> 
     let works = match &plan.work {
         LineWork::Trade(sides) => sides.iter().map(|side| SideWork::Trade { side, has_counterpart }).collect(),
         LineWork::Instruct(payment) if line.message.is_some() => vec![SideWork::Delivery(payment, &plan.legs)],
-        LineWork::Instruct(_) | LineWork::Await(..) | LineWork::Cancel(_) => Vec::new(),
+        LineWork::Instruct(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => Vec::new(),
     };
     line.names.iter().zip(works).map(|(name, work)| LineSide { name, work }).collect()
 }

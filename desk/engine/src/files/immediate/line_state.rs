@@ -23,12 +23,12 @@ use crate::model::instruction::FurtherReferences;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The maximum number of instructions of one party for one trade. Each instruction costs the others a lookup.
-pub(in crate::files) const PARTS_MAX: u32 = 100;
+pub(in crate::files) const TRADE_PARTS_MAX: u32 = 100;
 const RELEASES_MISSED_MAX: usize = 100;
 
 /// The party and references that identify a file line.
 #[derive(Debug, Clone)]
-pub(in crate::files) struct LineName {
+pub(in crate::files) struct LineIdentity {
     pub(in crate::files) party: Party,
     pub(in crate::files) trade: SettlementReference,
     /// The message's own reference (`TxId`), or `None` for a table row.
@@ -39,12 +39,12 @@ pub(in crate::files) struct LineName {
 
 /// A settlement, and the reference by which its party knows it.
 #[derive(Debug, Clone)]
-pub(in crate::files) struct Standing {
+pub(in crate::files) struct LineSettlement {
     pub(in crate::files) reference: SettlementReference,
     pub(in crate::files) record: SettlementRecord,
 }
 
-impl LineName {
+impl LineIdentity {
     pub(in crate::files) const fn of_row(party: Party, trade: SettlementReference) -> Self {
         Self { party, trade, instruction: None, has_common_id: false }
     }
@@ -71,7 +71,7 @@ impl LineName {
     }
 }
 
-impl Standing {
+impl LineSettlement {
     pub(in crate::files) const fn status(&self) -> SettlementStatus {
         self.record.status()
     }
@@ -79,19 +79,23 @@ impl Standing {
 
 /// Looks up the settlements that file lines have created.
 #[derive(Debug)]
-pub(crate) struct Standings {
+pub(crate) struct LineStates {
     journal: Arc<Journal>,
     lookup: Arc<Lookup>,
 }
 
-impl Standings {
+impl LineStates {
     pub(crate) fn new(journal: &Arc<Journal>, lookup: &Arc<Lookup>) -> Arc<Self> {
         Arc::new(Self { journal: Arc::clone(journal), lookup: Arc::clone(lookup) })
     }
 
     /// Returns the line's settlement, if any. With `may_claim`, a settlement that names no instruction is assigned to
     /// this line's instruction.
-    pub(in crate::files) async fn own(&self, name: &LineName, claims: bool) -> Result<Option<Standing>, EngineError> {
+    pub(in crate::files) async fn own(
+        &self,
+        name: &LineIdentity,
+        claims: bool,
+    ) -> Result<Option<LineSettlement>, EngineError> {
         let first = match &name.instruction {
             Some(instruction) => Box::pin(self.of_instruction(name, instruction, claims)).await?,
             None => self.at(name.party, name.trade.clone()).await?,
@@ -101,11 +105,14 @@ impl Standings {
             return Ok(Some(first));
         }
         let matched = self.at(name.party, matched(&first.reference)).await?;
-        Ok(Some(Standing { record: matched.map_or(first.record, |it| it.record), reference: first.reference }))
+        Ok(Some(LineSettlement {
+            record: matched.map_or(first.record, |it| it.record),
+            reference: first.reference,
+        }))
     }
 
     /// Whether none of these lines has an open or settled settlement.
-    pub(in crate::files) async fn is_idle(&self, names: &[LineName]) -> Result<bool, EngineError> {
+    pub(in crate::files) async fn is_idle(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
             let status = self.own(name, false).await?.map(|own| own.status());
             if matches!(status, Some(SettlementStatus::Open | SettlementStatus::Settled)) {
@@ -117,18 +124,18 @@ impl Standings {
 
     async fn of_instruction(
         &self,
-        name: &LineName,
+        name: &LineIdentity,
         instruction: &SettlementReference,
         claims: bool,
-    ) -> Result<Option<Standing>, EngineError> {
+    ) -> Result<Option<LineSettlement>, EngineError> {
         let party = name.party;
-        let is_its = |found: &Standing| {
+        let is_its = |found: &LineSettlement| {
             instruction_of(&found.record, &party).is_none_or(|named| look_alike(named, instruction.as_str()))
         };
         for reference in [suffixed(instruction, "TxId"), instruction.clone()] {
             if let Some(found) = self.at(party, reference).await?.filter(is_its) {
                 let first = references_of(&found.record, &party).next().cloned();
-                return Ok(Some(Standing { reference: first.unwrap_or(found.reference), record: found.record }));
+                return Ok(Some(LineSettlement { reference: first.unwrap_or(found.reference), record: found.record }));
             }
         }
         // An earlier release, a table row or a JSON instruction used only the trade reference.
@@ -156,7 +163,7 @@ impl Standings {
         party: Party,
         trade: &SettlementReference,
         viewer: &Party,
-    ) -> Result<Vec<Standing>, Problem> {
+    ) -> Result<Vec<LineSettlement>, Problem> {
         let mut found = Vec::new();
         for reference in parts_of(trade) {
             let Some(part) = self.seen_by(*viewer, party, reference).await? else { break };
@@ -168,7 +175,7 @@ impl Standings {
     /// Chooses the references for a line that has no settlement yet.
     pub(in crate::files) async fn unused(
         &self,
-        name: &LineName,
+        name: &LineIdentity,
     ) -> Result<(SettlementReference, FurtherReferences), EngineError> {
         let Some(instruction) = &name.instruction else {
             return Ok((name.trade.clone(), FurtherReferences::default()));
@@ -180,14 +187,15 @@ impl Standings {
                 return Ok((part, FurtherReferences { second: Some(second), ..FurtherReferences::default() }));
             }
         }
-        let detail = format!("{:?} already has {PARTS_MAX} instructions: use a different CmonId", name.trade.as_str());
+        let detail =
+            format!("{:?} already has {TRADE_PARTS_MAX} instructions: use a different CmonId", name.trade.as_str());
         Err(EngineError::ReferenceTaken(detail))
     }
 
     /// Chooses the reference for a new delivery. With `record_trade`, also records the delivery's trade in the journal.
     pub(in crate::files) async fn unused_for_delivery(
         &self,
-        name: &LineName,
+        name: &LineIdentity,
         notes: bool,
     ) -> Result<SettlementReference, Problem> {
         let is_taken = self.is_of_another(name, name.own()).await?;
@@ -200,15 +208,23 @@ impl Standings {
 
     /// Returns the settlement paired with its trade reference, or `None` for a delivery whose trade this desk does not
     /// know.
-    pub(in crate::files) async fn by_trade(&self, party: Party, own: &Standing) -> Result<Option<Standing>, Problem> {
+    pub(in crate::files) async fn by_trade(
+        &self,
+        party: Party,
+        own: &LineSettlement,
+    ) -> Result<Option<LineSettlement>, Problem> {
         if own.record.terms.is_some() {
             return Ok(Some(own.clone()));
         }
-        Ok(self.journal.trade_of(party, &own.reference).await?.map(|reference| Standing { reference, ..own.clone() }))
+        Ok(self
+            .journal
+            .trade_of(party, &own.reference)
+            .await?
+            .map(|reference| LineSettlement { reference, ..own.clone() }))
     }
 
     /// Records that the party's proposal is withdrawn because of a hold, and may be released later.
-    pub(in crate::files) async fn hold(&self, party: Party, own: &Standing) -> Result<(), Problem> {
+    pub(in crate::files) async fn hold(&self, party: Party, own: &LineSettlement) -> Result<(), Problem> {
         self.journal.set_held(NoteId::of_reference(&party, &own.reference), releases(&own.record, &party)).await
     }
 
@@ -216,7 +232,7 @@ impl Standings {
     pub(in crate::files) async fn release(
         &self,
         party: Party,
-        own: &Standing,
+        own: &LineSettlement,
     ) -> Result<Option<(SettlementReference, FurtherReferences)>, Problem> {
         let earlier = releases(&own.record, &party);
         let is_held = matches!(own.status(), SettlementStatus::Withdrawn | SettlementStatus::Expired)
@@ -255,19 +271,19 @@ impl Standings {
         own: Party,
         party: Party,
         reference: SettlementReference,
-    ) -> Result<Option<Standing>, Problem> {
+    ) -> Result<Option<LineSettlement>, Problem> {
         let found = self.lookup.recall(own, party, &reference).await?.filter(|record| record.involves(&own));
         found.iter().try_for_each(SettlementRecord::expect_known)?;
-        Ok(found.map(|record| Standing { reference, record }))
+        Ok(found.map(|record| LineSettlement { reference, record }))
     }
 
-    async fn at(&self, party: Party, reference: SettlementReference) -> Result<Option<Standing>, Problem> {
+    async fn at(&self, party: Party, reference: SettlementReference) -> Result<Option<LineSettlement>, Problem> {
         self.seen_by(party, party, reference).await
     }
 
     /// Whether `reference` is known to belong to another instruction. If not, the line must not choose a different
     /// reference, because another desk may just have used this one for the same instruction.
-    async fn is_of_another(&self, name: &LineName, reference: &SettlementReference) -> Result<bool, Problem> {
+    async fn is_of_another(&self, name: &LineIdentity, reference: &SettlementReference) -> Result<bool, Problem> {
         let Some(record) = self.lookup.recall(name.party, name.party, reference).await? else { return Ok(false) };
         Ok(match instruction_of(&record, &name.party) {
             Some(instruction) => !look_alike(instruction, name.own().as_str()),
@@ -302,7 +318,7 @@ pub(in crate::files) fn references_of<'a>(
 
 /// Whether the party proposed the settlement under this reference, or initiated its swap. A proposal that predates the
 /// retained history shows no reference.
-pub(in crate::files) fn is_proposal_of(party: &Party, found: &Standing) -> bool {
+pub(in crate::files) fn is_proposal_of(party: &Party, found: &LineSettlement) -> bool {
     found.record.given_to(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
         || found.record.is_made_by(party, &found.reference)
 }
@@ -316,7 +332,7 @@ fn is_release(reference: &SettlementReference) -> bool {
 }
 
 fn parts_of(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
-    (1..=PARTS_MAX).map(|part| if part == 1 { trade.clone() } else { suffixed(trade, &format!("part {part}")) })
+    (1..=TRADE_PARTS_MAX).map(|part| if part == 1 { trade.clone() } else { suffixed(trade, &format!("part {part}")) })
 }
 
 fn suffixed(reference: &SettlementReference, word: &str) -> SettlementReference {

@@ -20,9 +20,11 @@ use client::{Client, look_alike};
 use ledger::{Leg, Party, SettlementReference};
 use trades::{LineReason, TradeDifference};
 
-use super::line_state::{LineName, Standing, Standings, instruction_of, is_proposal_of, matched, references_of};
+use super::line_state::{
+    LineIdentity, LineSettlement, LineStates, instruction_of, is_proposal_of, matched, references_of,
+};
 use crate::base::error::{EngineError, outcome_unknown};
-use crate::files::plan::{SideOfTrade, reference_taken};
+use crate::files::plan::{TradeSide, reference_taken};
 use crate::files::report::LineReport;
 use crate::history::follower::Follower;
 use crate::history::names::Names;
@@ -34,12 +36,12 @@ use crate::settle::settler::Settler;
 
 /// The maximum number of matching steps per side: propose, withdraw, accept, read the result, and two retries after
 /// concurrent changes.
-const STEPS_MAX: usize = 6;
+const MATCHING_STEPS_MAX: usize = 6;
 
 /// One party's part in a trade or a delivery.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::files) struct LineSide<'a> {
-    pub(in crate::files) name: &'a LineName,
+    pub(in crate::files) name: &'a LineIdentity,
     pub(in crate::files) work: SideWork<'a>,
 }
 
@@ -47,7 +49,7 @@ pub(in crate::files) struct LineSide<'a> {
 pub(in crate::files) enum SideWork<'a> {
     /// One side of a trade. If the same file has the counterparty's matching side (`has_counterpart`), other proposals
     /// of the counterparty do not count as a mismatch.
-    Trade { side: &'a SideOfTrade, has_counterpart: bool },
+    Trade { side: &'a TradeSide, has_counterpart: bool },
     /// A free-of-payment delivery that a message instructs.
     Delivery(&'a Instruction, &'a [Leg]),
 }
@@ -58,14 +60,14 @@ enum MatchingStep {
     /// Report this settlement, which has settled or is waiting for the counterparty.
     Report(Box<SettlementRecord>),
     /// The counterparty has proposed different terms.
-    Mismatch(Box<Standing>, TradeDifference),
+    Mismatch(Box<LineSettlement>, TradeDifference),
 }
 
 /// Matches the two sides of trades.
 #[derive(Debug)]
 pub(crate) struct Matcher {
     client: Client,
-    standings: Arc<Standings>,
+    standings: Arc<LineStates>,
     follower: Arc<Follower>,
     names: Arc<Names>,
     presenter: Arc<Presenter>,
@@ -75,7 +77,7 @@ pub(crate) struct Matcher {
 impl Matcher {
     pub(crate) fn new(
         client: &Client,
-        standings: Arc<Standings>,
+        standings: Arc<LineStates>,
         follower: &Arc<Follower>,
         names: &Arc<Names>,
         presenter: &Arc<Presenter>,
@@ -91,7 +93,7 @@ impl Matcher {
         }
     }
 
-    pub(in crate::files) fn standings(&self) -> &Standings {
+    pub(in crate::files) fn standings(&self) -> &LineStates {
         &self.standings
     }
 
@@ -111,7 +113,7 @@ impl Matcher {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let mut last = outcome_unknown("this trade is being changed concurrently").into();
-        for step in 0..STEPS_MAX {
+        for step in 0..MATCHING_STEPS_MAX {
             let next = self.next_step(side, true).await.map_err(|error| {
                 match step > 0 && matches!(error, EngineError::Problem(_)) {
                     true => outcome_unknown(error.detail()).into(),
@@ -213,9 +215,9 @@ impl Matcher {
 
     async fn next_of_trade(
         &self,
-        name: &LineName,
-        own: Option<Standing>,
-        side: &SideOfTrade,
+        name: &LineIdentity,
+        own: Option<LineSettlement>,
+        side: &TradeSide,
         has_counterpart: bool,
     ) -> Result<MatchingStep, EngineError> {
         let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
@@ -223,9 +225,9 @@ impl Matcher {
         proposals.retain(|theirs| is_proposal_of(&other, theirs) && !is_of_other_part(name, side, theirs));
         let (equal, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| it.record.has_legs(&legs));
         let now = self.client.now();
-        let is_open = |it: &Standing| it.status() == SettlementStatus::Open;
-        let is_settled = |it: &Standing| it.status() == SettlementStatus::Settled;
-        let is_live = |it: &Standing| it.record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
+        let is_open = |it: &LineSettlement| it.status() == SettlementStatus::Open;
+        let is_settled = |it: &LineSettlement| it.status() == SettlementStatus::Settled;
+        let is_live = |it: &LineSettlement| it.record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
         let theirs = equal.into_iter().find(|it| is_settled(it) || is_live(it));
         if let Some(different) = different.into_iter().find(is_live).filter(|_| theirs.is_none() && !has_counterpart) {
             let how = difference(&party, &legs, &different.record.legs);
@@ -239,7 +241,7 @@ impl Matcher {
             expires_in: None,
             ..side.proposal.clone()
         };
-        let accept = |theirs: Standing| Instruction {
+        let accept = |theirs: LineSettlement| Instruction {
             terms: theirs.record.terms.map(|terms| terms.to_string()),
             ..bare(InstructionAction::Accept)
         };
@@ -276,7 +278,7 @@ impl Matcher {
     pub(in crate::files) async fn released(
         &self,
         party: Party,
-        own: &Standing,
+        own: &LineSettlement,
         proposal: &Instruction,
     ) -> Result<Instruction, EngineError> {
         if let Some(references) = self.standings.release(party, own).await? {
@@ -297,11 +299,11 @@ impl Matcher {
     async fn mismatch(
         &self,
         side: LineSide<'_>,
-        theirs: &Standing,
+        theirs: &LineSettlement,
         how: TradeDifference,
         report: &mut LineReport,
     ) -> Result<EngineError, EngineError> {
-        report.reason = Some(LineReason::Differs(how));
+        report.reason = Some(LineReason::Mismatch(how));
         let other = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.name.party);
         let other = other.map(|other| self.names.book().party_text(&other)).unwrap_or_default();
         let (reference, legs) = (theirs.reference.as_str(), self.deliveries(&theirs.record.legs).await?);
@@ -360,7 +362,7 @@ fn under(instruction: &Instruction, (reference, further): (SettlementReference, 
 }
 
 /// Whether the counterparty's proposal has settled against another instruction for the same trade.
-fn is_of_other_part(name: &LineName, side: &SideOfTrade, theirs: &Standing) -> bool {
+fn is_of_other_part(name: &LineIdentity, side: &TradeSide, theirs: &LineSettlement) -> bool {
     let is_of_trade = references_of(&theirs.record, &name.party).next().is_some_and(|it| name.is_of_trade(it));
     theirs.status() == SettlementStatus::Settled
         && (theirs.reference != side.counterparty_reference
@@ -369,7 +371,7 @@ fn is_of_other_part(name: &LineName, side: &SideOfTrade, theirs: &Standing) -> b
 
 /// Fails if an instruction is resent with a different `CmonId`, or none, so that it is not confirmed as a different
 /// trade.
-fn expect_same_trade(name: &LineName, own: &Standing) -> Result<(), EngineError> {
+fn expect_same_trade(name: &LineIdentity, own: &LineSettlement) -> Result<(), EngineError> {
     let mut references = own.record.references.iter().map(|(_, reference, _)| reference).chain([&own.reference]);
     let is_own =
         |reference: &SettlementReference| name.instruction.as_ref() == Some(reference) && *reference != own.reference;
@@ -385,7 +387,7 @@ fn expect_same_trade(name: &LineName, own: &Standing) -> Result<(), EngineError>
 
 /// Fails if the counterparty's proposal settled against another of our references. Two trades that name the same
 /// counterparty reference must not both be reported as settled.
-fn expect_own_acceptance(side: &SideOfTrade, settled: &SettlementRecord) -> Result<(), EngineError> {
+fn expect_own_acceptance(side: &TradeSide, settled: &SettlementRecord) -> Result<(), EngineError> {
     let is_own = |given: &SettlementReference| {
         [&side.reference, &matched(&side.reference)].iter().any(|own| look_alike(given.as_str(), own.as_str()))
     };

@@ -7,7 +7,7 @@
 use ledger::{Leg, SettlementReference};
 use trades::{LineReason, LineStatus};
 
-use super::line_state::{LineName, Standing};
+use super::line_state::{LineIdentity, LineSettlement};
 use super::matching::difference;
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
@@ -19,7 +19,7 @@ impl FileSession {
     pub(in crate::files) async fn await_delivery(
         &self,
         line: &PlannedLine,
-        name: &LineName,
+        name: &LineIdentity,
         leg: &Leg,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
@@ -49,15 +49,19 @@ impl FileSession {
         }
         report.status = LineStatus::Open;
         if let Some(record) = different {
-            report.reason = Some(LineReason::Differs(difference(&name.party, &[leg], &record.legs)));
+            report.reason = Some(LineReason::Mismatch(difference(&name.party, &[leg], &record.legs)));
             report.remark(&format!("under this reference, {}", self.runner.matcher.deliveries(&record.legs).await?));
         }
         Ok(())
     }
 
-    async fn done_by_payer(&self, leg: &Leg, reference: SettlementReference) -> Result<Option<Standing>, EngineError> {
+    async fn done_by_payer(
+        &self,
+        leg: &Leg,
+        reference: SettlementReference,
+    ) -> Result<Option<LineSettlement>, EngineError> {
         let found = self.runner.matcher.standings().seen_by(leg.receiver, leg.payer, reference).await?;
-        let counts = |it: &Standing| matches!(it.status(), SettlementStatus::Open | SettlementStatus::Settled);
+        let counts = |it: &LineSettlement| matches!(it.status(), SettlementStatus::Open | SettlementStatus::Settled);
         Ok(found.filter(|it| it.record.involves(&leg.receiver) && counts(it)))
     }
 
@@ -65,9 +69,9 @@ impl FileSession {
     /// it.
     async fn confirm(
         &self,
-        name: &LineName,
+        name: &LineIdentity,
         leg: &Leg,
-        found: &Standing,
+        found: &LineSettlement,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
         let new = Some(name.own()).filter(|_| !self.dry_run);

@@ -16,15 +16,15 @@ use ledger::Party;
 use proto::Problem;
 use trades::{LineDue, LineReason};
 
-use super::line_state::{LineName, Standing};
+use super::line_state::{LineIdentity, LineSettlement};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
 use crate::files::plan::{LineWork, reference_taken};
 use crate::files::planned::PlannedLine;
-use crate::files::queued::Keeping;
+use crate::files::queued::QueueMode;
 use crate::files::repeats::ReferenceUse;
 use crate::files::report::LineReport;
-use crate::instructions::UNSHARED;
+use crate::instructions::LOCAL_ONLY_NOTICE;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::model::record::{SettlementStatus, time_text};
 
@@ -45,9 +45,9 @@ impl LineStop {
                 return Some(Self::by(other));
             }
             (LineDue::Held, _) => (LineReason::Held, "on hold: send it again without the hold".to_owned()),
-            (LineDue::On(day), _) => (LineReason::Later, format!("send it again on {day}")),
+            (LineDue::On(day), _) => (LineReason::FutureDate, format!("send it again on {day}")),
             (LineDue::At(instant), _) => (
-                LineReason::Later,
+                LineReason::FutureDate,
                 format!("send it again at {}", time_text(ledger::LogTime::from_unix_millis(instant))),
             ),
             (LineDue::Now, None) => return None,
@@ -58,7 +58,7 @@ impl LineStop {
     pub(in crate::files) fn by((line, kind): (u64, ReferenceUse)) -> Self {
         let (reason, what) = match kind {
             ReferenceUse::Cancels => (LineReason::Cancelled, "cancels it"),
-            ReferenceUse::Delays => (LineReason::Later, "postpones it"),
+            ReferenceUse::Delays => (LineReason::FutureDate, "postpones it"),
             ReferenceUse::Holds | ReferenceUse::Settles | ReferenceUse::IsUnreadable => (LineReason::Held, "holds it"),
         };
         Self { reason, remark: format!("line {line} has the same reference, and {what}") }
@@ -84,16 +84,16 @@ impl FileSession {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
             found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
         }
-        let references: Vec<_> = names.iter().map(LineName::id).collect();
+        let references: Vec<_> = names.iter().map(LineIdentity::id).collect();
         if stop.reason == LineReason::Cancelled
             && !self.dry_run
             && !self.runner.day.for_files().until_cancelled_everywhere(&references).await
         {
             report.local_only = true;
-            report.remark(UNSHARED);
+            report.remark(LOCAL_ONLY_NOTICE);
         }
         // A row of a queued file may cancel another row of the same file.
-        let has_row = self.keeping == Keeping::Asked && line.others.same.or(line.others.different).is_some();
+        let has_row = self.keeping == QueueMode::Requested && line.others.same.or(line.others.different).is_some();
         let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
             is_known |= is_cancellation && self.runner.journal.is_unreleased(name.id()).await?;
@@ -101,7 +101,8 @@ impl FileSession {
                 self.runner.journal.set_unreleased(name.ids(), true).await?;
             }
         }
-        let rank = |own: &Standing| (own.status() == SettlementStatus::Settled, own.status() == SettlementStatus::Open);
+        let rank =
+            |own: &LineSettlement| (own.status() == SettlementStatus::Settled, own.status() == SettlementStatus::Open);
         let Some((name, own)) = found.into_iter().max_by_key(|(_, own)| rank(own)) else {
             if is_cancellation && !is_known {
                 report.reason = Some(LineReason::Reference);
@@ -162,9 +163,9 @@ impl FileSession {
     pub(in crate::files) async fn withdraw(
         &self,
         line: u64,
-        name: &LineName,
+        name: &LineIdentity,
         stop: &LineStop,
-    ) -> Result<Option<Standing>, EngineError> {
+    ) -> Result<Option<LineSettlement>, EngineError> {
         let lock = self.trade_lock([&name.trade]);
         let _guard = lock.lock().await;
         let (standings, day) = (self.runner.matcher.standings(), self.runner.day.for_files());
@@ -210,14 +211,14 @@ impl FileSession {
             None => {
                 let Some(terms) = open.record.terms else { return Ok(None) };
                 let ended = self.runner.journal.of_terms(terms).await?;
-                Ok(ended.map(|record| Standing { reference: open.reference.clone(), record }))
+                Ok(ended.map(|record| LineSettlement { reference: open.reference.clone(), record }))
             }
             ended => Ok(ended),
         }
     }
 
     /// Returns the lines that `line` stops, and whether it cancels an instruction in its own file.
-    async fn stopped_names(&self, line: &PlannedLine) -> Result<(Vec<LineName>, bool), EngineError> {
+    async fn stopped_names(&self, line: &PlannedLine) -> Result<(Vec<LineIdentity>, bool), EngineError> {
         let party = match line.plan.as_ref().map(|plan| &plan.work) {
             Ok(LineWork::Cancel(party)) => Some(*party),
             Ok(_) => return Ok((line.names.clone(), false)),
@@ -260,7 +261,7 @@ impl FileSession {
         }
     }
 
-    fn nothing_to_cancel(&self, names: &[LineName]) -> Problem {
+    fn nothing_to_cancel(&self, names: &[LineIdentity]) -> Problem {
         let book = self.runner.matcher.names().book();
         let parties: Vec<String> = names.iter().map(|name| book.party_text(&name.party)).collect();
         let why = match (parties.join(" or "), self.dry_run) {

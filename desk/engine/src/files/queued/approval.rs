@@ -7,7 +7,7 @@ use ledger::{AssetType, Leg, Party, Quantity};
 use proto::{Problem, ProblemKind};
 use trades::{FileLines, LineDue};
 
-use super::Keeping;
+use super::QueueMode;
 use crate::base::error::EngineError;
 use crate::files::immediate::stops::LineStop;
 use crate::files::lines::FileSession;
@@ -30,8 +30,8 @@ impl FileSession {
             }
             for (line, _) in read {
                 let line = self.planned(line).await;
-                let counts =
-                    line.due == LineDue::Now || (self.keeping == Keeping::Asked && line.due != LineDue::Cancelled);
+                let counts = line.due == LineDue::Now
+                    || (self.keeping == QueueMode::Requested && line.due != LineDue::Cancelled);
                 let Some(plan) = line.plan.as_ref().ok().filter(|_| counts) else { continue };
                 let is_own = |leg: &Leg| {
                     line.names.iter().any(|name| name.party == leg.payer)
@@ -57,7 +57,7 @@ impl FileSession {
     async fn legs_of(&self, plan: &LinePlan) -> Result<Vec<Leg>, Problem> {
         let terms = match &plan.work {
             LineWork::Instruct(it) if plan.only_accepts() => it.terms.as_deref().and_then(|terms| terms.parse().ok()),
-            LineWork::Instruct(_) | LineWork::Trade(_) | LineWork::Await(..) | LineWork::Cancel(_) => None,
+            LineWork::Instruct(_) | LineWork::Trade(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => None,
         };
         match terms {
             Some(terms) => Ok(self.runner.journal.of_terms(terms).await?.map(|record| record.legs).unwrap_or_default()),

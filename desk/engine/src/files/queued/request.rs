@@ -5,10 +5,10 @@ use ledger::{LogTime, SettlementReference};
 use proto::Problem;
 use trades::{CalendarDay, LineDue};
 
-use super::{Keeping, contradiction};
+use super::{QueueMode, contradiction};
 use crate::base::error::{EngineError, parsed};
 use crate::files::amendments::RowOptions;
-use crate::files::immediate::line_state::Standing;
+use crate::files::immediate::line_state::LineSettlement;
 use crate::files::lines::FileSession;
 use crate::files::plan::{LinePlan, LineWork, TRADE_EXPIRES_IN};
 use crate::files::planned::PlannedLine;
@@ -16,7 +16,7 @@ use crate::instructions::StatedTerms;
 use crate::model::calendar::SettlementDate;
 use crate::model::instruction::InstructionAction;
 use crate::model::record::{OfferReference, SettlementStatus};
-use crate::model::request::{KeptAction, KeptRequest};
+use crate::model::request::{QueuedAction, QueuedRequest};
 
 impl FileSession {
     /// Whether a new line with this plan would be queued. Only payments, issues and trades can be; other lines are
@@ -25,9 +25,11 @@ impl FileSession {
         let is_of_kind = match &plan.work {
             LineWork::Instruct(it) => matches!(it.action, InstructionAction::Pay | InstructionAction::Issue),
             LineWork::Trade(_) => true,
-            LineWork::Await(..) | LineWork::Cancel(_) => false,
+            LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => false,
         };
-        is_of_kind && (self.keeping == Keeping::Asked || (self.keeping == Keeping::ForApproval && due != LineDue::Held))
+        is_of_kind
+            && (self.keeping == QueueMode::Requested
+                || (self.keeping == QueueMode::ForApproval && due != LineDue::Held))
     }
 
     /// Returns the line's optional terms, which an amendment in the same file can inherit.
@@ -57,11 +59,11 @@ impl FileSession {
     }
 
     /// Builds the request for the part of the line that is not queued yet, if any.
-    pub(super) async fn new_request(&self, line: &PlannedLine) -> Result<Option<KeptRequest>, EngineError> {
+    pub(super) async fn new_request(&self, line: &PlannedLine) -> Result<Option<QueuedRequest>, EngineError> {
         let is_new = |party| line.known.iter().all(|(known, _)| *known != party);
         let names: Vec<_> = line.names.iter().filter(|name| is_new(name.party)).collect();
         let (Ok(plan), Some(own), true) = (&line.plan, names.first(), line.is_keepable) else { return Ok(None) };
-        let is_left_to_sender = self.keeping == Keeping::ForApproval && line.is_held();
+        let is_left_to_sender = self.keeping == QueueMode::ForApproval && line.is_held();
         if line.is_cancelled() || is_left_to_sender || (line.known.is_empty() && self.has_begun_at_once(line).await?) {
             return Ok(None);
         }
@@ -78,29 +80,29 @@ impl FileSession {
                 Some(self.planner.assets().amount_text(&leg.asset, leg.quantity).await?);
         }
         let action = match (&plan.work, names.len()) {
-            (LineWork::Trade(_), 1) => KeptAction::Trade,
-            (LineWork::Trade(_), _) => KeptAction::Swap,
-            _ if terms.is_issue => KeptAction::Issue,
-            _ => KeptAction::Pay,
+            (LineWork::Trade(_), 1) => QueuedAction::Trade,
+            (LineWork::Trade(_), _) => QueuedAction::Swap,
+            _ if terms.is_issue => QueuedAction::Issue,
+            _ => QueuedAction::Pay,
         };
-        if action == KeptAction::Pay && own.has_common_id && !self.dry_run {
+        if action == QueuedAction::Pay && own.has_common_id && !self.dry_run {
             // Record the trade reference, which a receipt uses to find the delivery.
             self.runner.journal.set_trade(own.party, own.own().clone(), own.trade.clone()).await?;
         }
         let [deliver, receive] = amounts;
         let (party, reference) = (book.party_text(&own.party), own.own().to_string());
-        Ok(Some(KeptRequest {
+        Ok(Some(QueuedRequest {
             counterparty: plan.legs.iter().find(|leg| leg.payer == own.party).map(|leg| book.party_text(&leg.receiver)),
             receive,
             counterparty_reference: names.get(1).map(|other| other.own().to_string()),
-            common_reference: terms.common_reference.filter(|_| action == KeptAction::Trade).map(|it| it.to_string()),
+            common_reference: terms.common_reference.filter(|_| action == QueuedAction::Trade).map(|it| it.to_string()),
             settlement_date: terms.date.map(|date| date.to_string()),
             last_day: terms.last_day.map(|date| date.to_string()),
             priority: terms.priority,
             hold: line.is_held(),
             file: self.mark.id,
             needs_approval: self.mark.needs_approval,
-            ..KeptRequest::new(action, party, reference, deliver.unwrap_or_default())
+            ..QueuedRequest::new(action, party, reference, deliver.unwrap_or_default())
         }))
     }
 
@@ -113,7 +115,7 @@ impl FileSession {
             let is_stopped = line.may_be_stopped
                 && (journal.is_cancelled(name.id()).await? || (index > 0 && journal.is_unreleased(name.id()).await?));
             // an open offer belongs to an instruction that another desk has queued, so a hold has to reach that desk
-            let is_held_offer = |own: &Standing| {
+            let is_held_offer = |own: &LineSettlement| {
                 line.is_held()
                     && own.status() == SettlementStatus::Open
                     && OfferReference::of(&own.record).is_some_and(|(seller, _)| seller == name.party)

@@ -2,13 +2,13 @@
 
 use ledger::Party;
 use proto::Problem;
-use trades::{KeptOutcome, KeptStatus, LineReason, LineStatus, TradeDifference};
+use trades::{LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference};
 
 use crate::files::lines::FileSession;
 use crate::files::report::LineReport;
-use crate::instructions::{FieldDifference, KeptState, KeptView};
+use crate::instructions::{FieldDifference, QueuedState, QueuedView};
 use crate::model::position::ReaderPosition;
-use crate::model::request::{KeptAction, KeptChange};
+use crate::model::request::{QueuedAction, QueuedChange};
 
 impl FileSession {
     /// Adds the instruction's current state to `report`, and returns whether that state is final. `changes` are the
@@ -17,7 +17,7 @@ impl FileSession {
         &self,
         party: Party,
         number: u64,
-        changes: &[KeptChange],
+        changes: &[QueuedChange],
         report: &mut LineReport,
     ) -> Result<bool, Problem> {
         let (view, is_purchase) = self.runner.day.for_files().view_for_line(&self.caller.sight(), number).await?;
@@ -41,7 +41,7 @@ impl FileSession {
                 self.add_settlement(party, &view, report).await?;
             }
             Some(status) if self.dry_run => {
-                let changes: Vec<&str> = changes.iter().map(KeptChange::participle).collect();
+                let changes: Vec<&str> = changes.iter().map(QueuedChange::participle).collect();
                 let then = if changes.is_empty() {
                     "would not change".to_owned()
                 } else {
@@ -52,19 +52,19 @@ impl FileSession {
             Some(status) => {
                 let own = self.planner.names().book().party_text(&party);
                 let is_counterpartys = match status {
-                    KeptStatus::OnHold => !view.hold,
-                    KeptStatus::LackingFunds => !view.lacking.is_empty() && !view.lacking.contains(&own),
-                    KeptStatus::AwaitingApproval
-                    | KeptStatus::NotDue
-                    | KeptStatus::Unmatched
-                    | KeptStatus::Settling
-                    | KeptStatus::Cancelled
-                    | KeptStatus::Expired => false,
+                    QueuedStatus::OnHold => !view.hold,
+                    QueuedStatus::InsufficientFunds => !view.lacking.is_empty() && !view.lacking.contains(&own),
+                    QueuedStatus::AwaitingApproval
+                    | QueuedStatus::NotDue
+                    | QueuedStatus::Unmatched
+                    | QueuedStatus::Settling
+                    | QueuedStatus::Cancelled
+                    | QueuedStatus::Expired => false,
                 };
-                let is_matched = (view.action != KeptAction::Pay && view.action != KeptAction::Issue)
-                    .then_some(view.matched || view.action == KeptAction::Swap);
+                let is_matched = (view.action != QueuedAction::Pay && view.action != QueuedAction::Issue)
+                    .then_some(view.matched || view.action == QueuedAction::Swap);
                 report.status = if is_final { LineStatus::NotDue } else { LineStatus::Open };
-                report.kept = Some(KeptOutcome { status, is_matched, is_counterpartys });
+                report.kept = Some(QueuedOutcome { status, is_matched, is_counterpartys });
                 report.remark(&explanation(&view));
                 let first = view.near_matches.first().and_then(|near| near.differences.first());
                 report.reason = first.map(|difference| reason_of(difference, is_purchase));
@@ -92,7 +92,7 @@ impl FileSession {
         Ok(())
     }
 
-    async fn add_settlement(&self, party: Party, view: &KeptView, report: &mut LineReport) -> Result<(), Problem> {
+    async fn add_settlement(&self, party: Party, view: &QueuedView, report: &mut LineReport) -> Result<(), Problem> {
         let Some(settled) = &view.settlement else { return Ok(()) };
         let place = settled.position.parse().ok().and_then(ReaderPosition::place);
         let record = match place {
@@ -107,39 +107,39 @@ impl FileSession {
     }
 }
 
-fn explanation(view: &KeptView) -> String {
+fn explanation(view: &QueuedView) -> String {
     let near = view.near_matches.first().map(|near| {
         let fields =
             near.differences.iter().map(|it| format!("{} {}, not {}", it.field.replace('_', " "), it.theirs, it.ours));
         format!("; {}'s {:?} has {}", view.counterparty, near.reference, fields.collect::<Vec<_>>().join(", and "))
     });
     let file =
-        view.file.filter(|_| view.state == KeptState::AwaitingApproval).map(|file| format!(", with file {file}"));
+        view.file.filter(|_| view.state == QueuedState::AwaitingApproval).map(|file| format!(", with file {file}"));
     format!("{}{}{}", view.reason, near.unwrap_or_default(), file.unwrap_or_default())
 }
 
-pub(super) const fn outcome_of(status: KeptStatus) -> KeptOutcome {
-    KeptOutcome { status, is_matched: None, is_counterpartys: false }
+pub(super) const fn outcome_of(status: QueuedStatus) -> QueuedOutcome {
+    QueuedOutcome { status, is_matched: None, is_counterpartys: false }
 }
 
 /// Maps an instruction's state to its status in a report. Returns `None` if the instruction has settled.
-const fn status_of(state: KeptState) -> Option<KeptStatus> {
+const fn status_of(state: QueuedState) -> Option<QueuedStatus> {
     Some(match state {
-        KeptState::AwaitingApproval => KeptStatus::AwaitingApproval,
-        KeptState::OnHold => KeptStatus::OnHold,
-        KeptState::NotDue => KeptStatus::NotDue,
-        KeptState::Unmatched => KeptStatus::Unmatched,
-        KeptState::LackingFunds => KeptStatus::LackingFunds,
-        KeptState::Settling => KeptStatus::Settling,
-        KeptState::Settled => return None,
-        KeptState::Cancelled => KeptStatus::Cancelled,
-        KeptState::Expired => KeptStatus::Expired,
+        QueuedState::AwaitingApproval => QueuedStatus::AwaitingApproval,
+        QueuedState::OnHold => QueuedStatus::OnHold,
+        QueuedState::NotDue => QueuedStatus::NotDue,
+        QueuedState::Unmatched => QueuedStatus::Unmatched,
+        QueuedState::LackingFunds => QueuedStatus::InsufficientFunds,
+        QueuedState::Settling => QueuedStatus::Settling,
+        QueuedState::Settled => return None,
+        QueuedState::Cancelled => QueuedStatus::Cancelled,
+        QueuedState::Expired => QueuedStatus::Expired,
     })
 }
 
 fn reason_of(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> LineReason {
     let asset_of = |amount: &str| amount.split_once(' ').map(|(_, asset)| asset.to_owned());
-    LineReason::Differs(match (*field, is_purchase) {
+    LineReason::Mismatch(match (*field, is_purchase) {
         ("direction", _) => TradeDifference::Direction,
         ("security", true) => TradeDifference::ReceivedAsset,
         ("security", false) => TradeDifference::GivenAsset,

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use ledger::Head;
 use proto::{Problem, ProblemKind};
 
-use crate::history::journal::{ClusterLife, HistoryPoint};
+use crate::history::journal::{ClusterIncarnation, HistoryPoint};
 use crate::model::record::SettlementRecord;
 
 /// The number of outputs per page of holdings. Up to `PAGES_MAX` pages per party are searched for an output of the
@@ -18,16 +18,16 @@ const PAGES_MAX: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LedgerContinuity {
     /// The ledger's history contains the journal's head.
-    Head,
+    HasHead,
     /// The ledger has all transactions of the journal's head, but its batches after the last event may be numbered
     /// differently.
-    Transactions,
+    HasTransactions,
     /// The ledger has the journal's last event. Later transactions may have been rolled back.
-    Events,
+    HasLastEvent,
     /// The ledger has pruned the history that the check needs.
-    Unchecked,
+    Unverifiable,
     /// The ledger's history differs from the journal's.
-    Other,
+    Diverged,
 }
 
 /// The journal's last head and last event, which are compared with the ledger.
@@ -39,10 +39,10 @@ pub(super) struct JournalEnd {
     pub(super) is_same_life: Option<bool>,
 }
 
-pub(super) async fn life_of(client: &Client) -> Result<ClusterLife, Problem> {
+pub(super) async fn life_of(client: &Client) -> Result<ClusterIncarnation, Problem> {
     // Fails if the nodes serve a different ledger than the client expects.
     let cluster = client.fetch_cluster().await?;
-    Ok(ClusterLife {
+    Ok(ClusterIncarnation {
         cluster: cluster.identity.cluster,
         incarnation: client.ledger_in_use().and_then(|ledger| ledger.incarnation()),
         members: cluster.members.iter().filter_map(|member| Some((member.node, member.key?))).collect(),
@@ -53,27 +53,27 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
     let is_same_life = journal.is_same_life == Some(true);
     if let Some(known) = &journal.head {
         if known.cluster != newest.cluster || known.size > newest.size {
-            return Ok(LedgerContinuity::Other);
+            return Ok(LedgerContinuity::Diverged);
         }
         // Checked even within one incarnation, because all disks of a cluster may have been rolled back.
         match contains_log(client, newest, known.size, &known.log_root).await? {
-            Some(false) => return Ok(LedgerContinuity::Other),
-            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::Head),
-            Some(true) if has_batch_of(client, known, newest).await? => return Ok(LedgerContinuity::Head),
-            Some(true) => return Ok(LedgerContinuity::Transactions),
+            Some(false) => return Ok(LedgerContinuity::Diverged),
+            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::HasHead),
+            Some(true) if has_batch_of(client, known, newest).await? => return Ok(LedgerContinuity::HasHead),
+            Some(true) => return Ok(LedgerContinuity::HasTransactions),
             None => {}
         }
     }
     Ok(match &journal.last {
-        None if journal.head.is_none() && journal.is_same_life != Some(false) => LedgerContinuity::Head,
-        Some(_) if journal.head.is_none() && is_same_life => LedgerContinuity::Events,
+        None if journal.head.is_none() && journal.is_same_life != Some(false) => LedgerContinuity::HasHead,
+        Some(_) if journal.head.is_none() && is_same_life => LedgerContinuity::HasLastEvent,
         Some(last) => match remembers(client, last).await? {
-            Some(true) => LedgerContinuity::Events,
-            _ if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::Events,
-            Some(false) => LedgerContinuity::Other,
-            None => LedgerContinuity::Unchecked,
+            Some(true) => LedgerContinuity::HasLastEvent,
+            _ if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::HasLastEvent,
+            Some(false) => LedgerContinuity::Diverged,
+            None => LedgerContinuity::Unverifiable,
         },
-        None => LedgerContinuity::Unchecked,
+        None => LedgerContinuity::Unverifiable,
     })
 }
 

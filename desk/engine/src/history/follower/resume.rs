@@ -15,9 +15,9 @@ use proto::Problem;
 
 use super::continuity::{self, JournalEnd, LedgerContinuity, kept_beginning, stream_ended};
 use super::open_proposals::reconcile;
-use super::{BATCHES_MAX, Follower, Interruption, journal_failed};
+use super::{COMMIT_BATCHES_MAX, Follower, Interruption, journal_failed};
 use crate::base::error::DeskFault;
-use crate::history::journal::{ClusterLife, FollowedLedger, GapCause, HistoryPoint, JournalGap};
+use crate::history::journal::{ClusterIncarnation, FollowedLedger, GapCause, HistoryPoint, JournalGap};
 
 type EventBatches = BoxStream<'static, Result<BatchEvents, Problem>>;
 
@@ -26,7 +26,7 @@ pub(super) struct Resumption {
     pub(super) events: EventBatches,
     /// The first batch of `events`.
     pub(super) next_batch: u64,
-    pub(super) life: ClusterLife,
+    pub(super) life: ClusterIncarnation,
 }
 
 impl Follower {
@@ -99,8 +99,8 @@ impl Follower {
     async fn verified_end(
         &self,
         followed: &mut FollowedLedger,
-        before: Option<&ClusterLife>,
-        life: &ClusterLife,
+        before: Option<&ClusterIncarnation>,
+        life: &ClusterIncarnation,
         newest: &Head,
     ) -> Result<HistoryPoint, Interruption> {
         let is_same_life = before.and_then(|before| before.is_same(life));
@@ -108,34 +108,36 @@ impl Follower {
         let end = JournalEnd { head: followed.head, last, is_same_life };
         let mut continuity = continuity::check(&self.client, &end, newest).await?;
         if is_planted(Flaw::RestoreUnnoticed)
-            && matches!(continuity, LedgerContinuity::Other | LedgerContinuity::Unchecked)
+            && matches!(continuity, LedgerContinuity::Diverged | LedgerContinuity::Unverifiable)
         {
-            continuity = LedgerContinuity::Events;
+            continuity = LedgerContinuity::HasLastEvent;
         }
         let batch = end.head.map(|head| head.batch).or(end.last.as_ref().map(|last| last.batch)).unwrap_or_default();
         let is_vouched_for = self.is_vouched_for.load(Ordering::Relaxed) && !self.is_verified();
         followed.head = match (continuity, &end.last) {
-            (LedgerContinuity::Head, _) => end.head,
-            (LedgerContinuity::Transactions, last) => {
+            (LedgerContinuity::HasHead, _) => end.head,
+            (LedgerContinuity::HasTransactions, last) => {
                 end.head.map(|head| Head { batch: last.as_ref().map_or(0, |last| last.batch), ..head })
             }
-            (LedgerContinuity::Events, _) => None,
-            (LedgerContinuity::Unchecked | LedgerContinuity::Other, None) if !self.is_verified() => {
+            (LedgerContinuity::HasLastEvent, _) => None,
+            (LedgerContinuity::Unverifiable | LedgerContinuity::Diverged, None) if !self.is_verified() => {
                 self.journal.begin_again().await.map_err(journal_failed)?;
                 *followed = FollowedLedger::default();
                 return Ok(HistoryPoint::BEGINNING);
             }
-            (LedgerContinuity::Unchecked, Some(_)) if is_vouched_for => None,
-            (LedgerContinuity::Unchecked, _) => return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch })),
-            (LedgerContinuity::Other, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
+            (LedgerContinuity::Unverifiable, Some(_)) if is_vouched_for => None,
+            (LedgerContinuity::Unverifiable, _) => {
+                return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch }));
+            }
+            (LedgerContinuity::Diverged, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
         let point = point.or(end.last.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
         // Earlier releases did not record the cluster.
         let is_first_start =
-            before.is_none() && matches!(continuity, LedgerContinuity::Head | LedgerContinuity::Transactions);
+            before.is_none() && matches!(continuity, LedgerContinuity::HasHead | LedgerContinuity::HasTransactions);
         // a cluster that has just been formed may have had neither incarnation nor keys
-        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::Head;
+        let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::HasHead;
         if is_same_life != Some(true) && !is_first_start && !is_uninterrupted {
             self.journal.end_life(point.position()).await.map_err(journal_failed)?;
         }
@@ -213,7 +215,7 @@ impl Follower {
     async fn read_past(&self, events: EventBatches, passed: JournalGap) -> Result<(), Interruption> {
         let (until, mut passed) = (passed.until.batch, Some(passed));
         tracing::info!(until, "reading the history of newly added parties");
-        let mut events = events.ready_chunks(BATCHES_MAX);
+        let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);
         loop {
             let received = events.next().await.ok_or_else(stream_ended)?;
             let mut batches = received.into_iter().collect::<Result<Vec<_>, _>>()?;

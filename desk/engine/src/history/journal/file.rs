@@ -8,19 +8,19 @@ use ledger::LogTime;
 use rusqlite::{Connection, ErrorCode, ffi};
 
 use super::normalised_references;
-use super::tables::{TABLES_1, TABLES_2};
+use super::tables::{SCHEMA_V1, SCHEMA_V2};
 use crate::base::disk::{DeskDisk, LOCK_TIMEOUT};
 use crate::base::error::DeskFault;
 use crate::base::sqlite::{Database, Schema, format_of, in_transaction, is_locked, rename};
 use crate::model::record::time_text;
 
 /// The journal's file name in the data directory.
-pub(crate) const FILE: &str = "journal.sqlite";
+pub(crate) const FILE_NAME: &str = "journal.sqlite";
 
-const AFTER_DAMAGE: &str =
+const CORRUPTION_ADVICE: &str =
     "Restore it from a backup, or start once with --new-journal to rebuild it from the history that the ledger retains";
 
-const SCHEMA: Schema = Schema { name: "journal", migrations: &[TABLES_1, TABLES_2], explain };
+const SCHEMA: Schema = Schema { name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], explain };
 
 /// Opens the journal, creating it if necessary. With `set_aside_at`, an existing journal is first renamed with that
 /// timestamp.
@@ -39,7 +39,7 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
                 "the file is empty or has no tables, which can happen if it was copied while the desk was running";
             Err(rusqlite::Error::SqliteFailure(
                 ffi::Error::new(ffi::SQLITE_ERROR),
-                Some(format!("{why}. {AFTER_DAMAGE}")),
+                Some(format!("{why}. {CORRUPTION_ADVICE}")),
             ))
         }
         1 => {
@@ -93,7 +93,7 @@ pub(super) fn explain(fault: &rusqlite::Error) -> String {
         || matches!(fault, rusqlite::Error::FromSqlConversionFailure(..))
         || fault.to_string().starts_with("no such ")
     {
-        format!("The journal is corrupt. {AFTER_DAMAGE}")
+        format!("The journal is corrupt. {CORRUPTION_ADVICE}")
     } else {
         return fault.to_string();
     };

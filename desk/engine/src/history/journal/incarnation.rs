@@ -14,7 +14,7 @@ use crate::base::sqlite::integer;
 
 /// Identifies one incarnation of a cluster. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct ClusterLife {
+pub(crate) struct ClusterIncarnation {
     pub(crate) cluster: ClusterId,
     /// The incarnation id, or `None` before protocol 6.
     pub(crate) incarnation: Option<[u8; 16]>,
@@ -22,7 +22,7 @@ pub(crate) struct ClusterLife {
     pub(crate) members: BTreeSet<(u64, Party)>,
 }
 
-impl ClusterLife {
+impl ClusterIncarnation {
     /// Whether both describe the same incarnation. Returns `None` if neither the incarnation ids nor the members decide
     /// it.
     pub(crate) fn is_same(&self, other: &Self) -> Option<bool> {
@@ -45,12 +45,12 @@ impl ClusterLife {
 impl Journal {
     /// Returns the incarnation that the journal last followed, or `None` if the journal is new or was written only by
     /// an earlier release.
-    pub(crate) async fn life(&self) -> Result<Option<ClusterLife>, Problem> {
+    pub(crate) async fn life(&self) -> Result<Option<ClusterIncarnation>, Problem> {
         self.run_unverified(|tables| tables.one("SELECT life FROM origin WHERE life IS NOT NULL", [])).await
     }
 
     /// Records the followed parties, the journal's head and the cluster incarnation.
-    pub(crate) async fn set_followed(&self, followed: FollowedLedger, life: ClusterLife) -> Result<(), Problem> {
+    pub(crate) async fn set_followed(&self, followed: FollowedLedger, life: ClusterIncarnation) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
             tables.set_followed(&followed)?;

@@ -67,7 +67,7 @@ pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use super::super::tables::TABLES_1;
+    use super::super::tables::SCHEMA_V1;
     use crate::base::disk::DeskDisk;
     use crate::history::journal::Journal;
 
@@ -76,7 +76,7 @@ mod tests {
         let (disk, path) = (crate::MemoryDisk::default(), std::path::Path::new("journal.sqlite"));
         let party = client::Key::from_seed([1; 32]).party();
         let old = format!(
-            "{TABLES_1} PRAGMA user_version = 1;
+            "{SCHEMA_V1} PRAGMA user_version = 1;
              INSERT INTO given VALUES ('INV-2\u{a0}', x'{party}', 1), ('A  B', x'{party}', 2), ('C', x'{party}', 3);
              INSERT INTO forgotten VALUES ('Mu\u{308}ller', x'{party}', x'{party}');"
         );

@@ -41,12 +41,12 @@ impl BorshDeserialize for ArchivedProof {
 /// The two stages in which proofs are fetched. Receipts are available immediately, and attestations once the provers
 /// have caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ProofPass {
+pub(crate) enum ProofStage {
     Receipts,
     Attestations,
 }
 
-impl ProofPass {
+impl ProofStage {
     const fn column(self) -> &'static str {
         match self {
             Self::Receipts => "receipts",
@@ -80,7 +80,7 @@ impl Journal {
     /// stage. `skip_to` overrides the stage's stored position.
     pub(crate) async fn pending_proofs(
         &self,
-        pass: ProofPass,
+        pass: ProofStage,
         skip_to: Option<Sequence>,
         limit: usize,
     ) -> Result<Vec<PendingProof>, Problem> {
@@ -90,7 +90,7 @@ impl Journal {
     /// Stores proofs, and advances `stage` to the log position `next`.
     pub(crate) async fn keep_proofs(
         &self,
-        pass: ProofPass,
+        pass: ProofStage,
         proofs: Vec<ArchivedProof>,
         next: Sequence,
     ) -> Result<(), Problem> {
@@ -115,12 +115,12 @@ impl JournalTables<'_> {
         self.one("SELECT proof FROM proofs WHERE sequence = ?", [integer(sequence.get())])
     }
 
-    fn pending_proofs(&self, pass: ProofPass, skip_to: Option<Sequence>, limit: usize) -> Result<Vec<PendingProof>> {
+    fn pending_proofs(&self, pass: ProofStage, skip_to: Option<Sequence>, limit: usize) -> Result<Vec<PendingProof>> {
         let query = format!("SELECT {}, receipts FROM proved", pass.column());
         let (stored, receipts): (i64, i64) =
             self.connection.prepare_cached(&query)?.query_row([], |row| row.try_into())?;
         let mut from = skip_to.map_or(stored, |sequence| integer(first_position_of(sequence)));
-        let until = if pass == ProofPass::Receipts { i64::MAX } else { receipts };
+        let until = if pass == ProofStage::Receipts { i64::MAX } else { receipts };
         let mut pending = Vec::new();
         // one look-up for each transaction, which may have hundreds of events
         let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position LIMIT 1";

@@ -12,11 +12,11 @@ use crate::base::error::parsed;
 use crate::base::sqlite::{decoded, integer};
 use crate::history::names::Names;
 use crate::model::record::{SettlementRecord, SettlementStatus};
-use crate::model::visibility::Sight;
+use crate::model::visibility::Visibility;
 
 /// The maximum number of rows scanned for one page. The scan then stops even if it found nothing, because it blocks
 /// instructions from using the journal.
-const EXAMINED_MAX: usize = 10_000;
+const SCANNED_ROWS_MAX: usize = 10_000;
 /// The maximum number of events returned for one settlement. There are usually two, but anybody can lock funds to the
 /// same terms repeatedly.
 const HISTORY_EVENTS_MAX: i64 = 16;
@@ -25,7 +25,7 @@ const HISTORY_EVENTS_MAX: i64 = 16;
 #[derive(Debug, Clone, Default)]
 pub struct SettlementFilter {
     /// Matches only the settlements that the caller may see.
-    pub sight: Sight,
+    pub sight: Visibility,
     /// Matches settlements in which this party pays or receives.
     pub party: Option<Party>,
     /// Matches settlements that move this asset.
@@ -36,7 +36,7 @@ pub struct SettlementFilter {
     pub reference_part: Option<ReferencePart>,
     /// Matches settlements that have a leg with this amount. The journal compares only digits, because it does not know
     /// decimals; [`crate::Reader::page`] removes the false matches.
-    pub amount: Option<SoughtAmount>,
+    pub amount: Option<AmountFilter>,
     /// Matches settlements with this status.
     pub status: Option<SettlementStatus>,
     /// Matches events at or after this time.
@@ -73,14 +73,14 @@ impl ReferencePart {
 
 /// A decimal amount to search for, optionally restricted to one asset.
 #[derive(Debug, Clone)]
-pub struct SoughtAmount {
+pub struct AmountFilter {
     number: DecimalAmount,
     asset: Option<AssetType>,
     /// The significant digits, without the decimal point and without leading or trailing zeros.
     digits: String,
 }
 
-impl SoughtAmount {
+impl AmountFilter {
     /// Parses `1000.50` or `1000.50 USD`. A bare number refers to `default_asset`, if that is given.
     ///
     /// # Errors
@@ -193,7 +193,7 @@ impl JournalTables<'_> {
         let mut statement = self.connection.prepare_cached(&query)?;
         let mut page = JournalPage::default();
         for (examined, record) in statement.query_map(values.as_slice(), decoded::<SettlementRecord>)?.enumerate() {
-            if page.records.len() >= search.limit || examined >= EXAMINED_MAX {
+            if page.records.len() >= search.limit || examined >= SCANNED_ROWS_MAX {
                 page.has_more = true;
                 break;
             }

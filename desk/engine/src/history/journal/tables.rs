@@ -15,7 +15,7 @@ use crate::base::sqlite::{decoded, integer};
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The schema of journal format 1.
-pub(super) const TABLES_1: &str = "
+pub(super) const SCHEMA_V1: &str = "
     -- each event with the settlement after it; `status` is null once a later event has followed
     CREATE TABLE events (position INTEGER PRIMARY KEY, terms BLOB, status TEXT, time INTEGER NOT NULL, record BLOB NOT NULL);
     CREATE INDEX events_by_terms ON events (terms) WHERE terms IS NOT NULL;
@@ -32,7 +32,7 @@ pub(super) const TABLES_1: &str = "
 ";
 
 /// The tables that journal format 2 adds to format 1.
-pub(super) const TABLES_2: &str = "
+pub(super) const SCHEMA_V2: &str = "
     -- what the journal lacks
     CREATE TABLE gaps (name BLOB PRIMARY KEY, gap BLOB NOT NULL) WITHOUT ROWID;
     -- the cluster that it follows, whether the outbox was filled for it, up to where positions without a tag are of it, and
@@ -75,9 +75,9 @@ pub(crate) struct FollowedLedger {
 pub(super) enum ReferenceState {
     Unused,
     /// The reference is used by this settlement, shown in its current state.
-    Given(Box<SettlementRecord>),
+    Used(Box<SettlementRecord>),
     /// The reference was submitted in this transaction, whose outcome the ledger has pruned.
-    Forgotten(TransactionId),
+    OutcomePruned(TransactionId),
 }
 
 #[derive(Debug)]
@@ -194,7 +194,7 @@ impl JournalTables<'_> {
         if let Some(record) =
             self.one("SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?", key)?
         {
-            return Ok(ReferenceState::Given(Box::new(self.newest(record)?)));
+            return Ok(ReferenceState::Used(Box::new(self.newest(record)?)));
         }
         if self.name_adopted(party, reference)? {
             return self.of_reference(party, reference);
@@ -203,7 +203,7 @@ impl JournalTables<'_> {
             .has_forgotten
             .load(Ordering::Relaxed)
             .then(|| self.one("SELECT sent FROM forgotten WHERE reference = ? AND party = ?", key));
-        Ok(forgotten.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::Forgotten))
+        Ok(forgotten.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::OutcomePruned))
     }
 
     /// The parties that have used a reference.

@@ -12,9 +12,9 @@ const HEADING: &str =
     "# The party that each name refers to at this desk. To retire a name, stop the desk and delete its line.";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct NameMemory {
+pub(super) struct NameBindings {
     /// The bindings, keyed by [`AddressBook::name_key`].
-    names: BTreeMap<String, RememberedName>,
+    names: BTreeMap<String, NameBinding>,
     pub(super) issuers: BTreeMap<Symbol, Party>,
     /// Parties whose keys went missing before the desk started recording name bindings. Any name may have belonged to
     /// them.
@@ -22,15 +22,15 @@ pub(super) struct NameMemory {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct RememberedName {
+pub(super) struct NameBinding {
     pub(super) name: String,
     pub(super) party: Party,
     /// Whether the name belongs to one of the desk's keys.
     pub(super) is_own: bool,
 }
 
-impl NameMemory {
-    pub(super) fn of(&self, name: &str) -> Option<&RememberedName> {
+impl NameBindings {
+    pub(super) fn of(&self, name: &str) -> Option<&NameBinding> {
         let key = AddressBook::name_key(name).ok()?;
         let other_bic = || {
             let other = key.strip_suffix("xxx").map_or_else(|| format!("{key}xxx"), str::to_owned);
@@ -39,11 +39,11 @@ impl NameMemory {
         self.names.get(&key).or_else(other_bic)
     }
 
-    pub(super) fn own(&self) -> impl Iterator<Item = &RememberedName> {
+    pub(super) fn own(&self) -> impl Iterator<Item = &NameBinding> {
         self.names.values().filter(|known| known.is_own)
     }
 
-    pub(super) fn remember(&mut self, known: RememberedName) {
+    pub(super) fn remember(&mut self, known: NameBinding) {
         if let Ok(key) = AddressBook::name_key(&known.name) {
             self.names.insert(key, known);
         }
@@ -53,11 +53,7 @@ impl NameMemory {
         let mut words = line.splitn(3, ' ');
         match (words.next()?, words.next()?.parse().ok()?, words.next()) {
             (kind @ ("key" | "name"), party, Some(name)) => {
-                self.remember(RememberedName {
-                    name: AddressBook::valid_name(name).ok()?,
-                    party,
-                    is_own: kind == "key",
-                });
+                self.remember(NameBinding { name: AddressBook::valid_name(name).ok()?, party, is_own: kind == "key" });
             }
             ("issuer", party, Some(symbol)) => _ = self.issuers.insert(symbol.parse().ok()?, party),
             ("lost", party, None) => _ = self.lost.insert(party),
@@ -67,7 +63,7 @@ impl NameMemory {
     }
 }
 
-impl FromStr for NameMemory {
+impl FromStr for NameBindings {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -83,10 +79,10 @@ impl FromStr for NameMemory {
     }
 }
 
-impl fmt::Display for NameMemory {
+impl fmt::Display for NameBindings {
     fn fmt(&self, file: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(file, "{HEADING}")?;
-        for RememberedName { name, party, is_own } in self.names.values() {
+        for NameBinding { name, party, is_own } in self.names.values() {
             writeln!(file, "{} {} {name}", if *is_own { "key" } else { "name" }, party.address())?;
         }
         self.issuers.iter().try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use ledger::policy::ReadCredential;
 use ledger::{LogTime, Party};
 use proto::Problem;
-use proto::privacy::PassRefusal;
+use proto::privacy::CredentialRefusal;
 
 use super::Names;
 use crate::base::error::{DeskFault, disk_failed};
@@ -74,7 +74,7 @@ impl Names {
             self.book().party_text(party)
         ));
         // not 401, which would tell the caller to sign in again
-        Err(Problem { kind: proto::ProblemKind::Forbidden, ..PassRefusal::Needed.problem(why) })
+        Err(Problem { kind: proto::ProblemKind::Forbidden, ..CredentialRefusal::Needed.problem(why) })
     }
 
     /// Returns the followed parties whose events the desk currently cannot read.

@@ -14,10 +14,10 @@ use std::io;
 use client::{AddressBook, quoted_text};
 use ledger::{Party, Symbol};
 
-use super::bindings::{NameMemory, RememberedName};
+use super::bindings::{NameBinding, NameBindings};
 
 /// Advice for a name that the desk keeps bound to its old party.
-pub(super) const HOW_TO_CHANGE: &str =
+pub(super) const REBINDING_ADVICE: &str =
     "To reassign the name, enter the new party's address under that name in the address book";
 
 /// A warning about a name, symbol or key that needs an operator's attention.
@@ -53,7 +53,7 @@ pub(super) struct NameSources<'a> {
 #[derive(Debug)]
 pub(super) struct NameReview {
     pub(super) book: AddressBook,
-    pub(super) memory: NameMemory,
+    pub(super) memory: NameBindings,
     /// Warnings about bindings that have changed since the previous review.
     pub(super) changes: Vec<NameWarning>,
     /// Warnings that persist until an operator resolves them.
@@ -61,7 +61,7 @@ pub(super) struct NameReview {
 }
 
 impl NameSources<'_> {
-    pub(super) fn review(&self, before: &NameMemory) -> Result<NameReview, String> {
+    pub(super) fn review(&self, before: &NameBindings) -> Result<NameReview, String> {
         let held: BTreeSet<Party> = self.keys.values().copied().collect();
         let book = self.book(before, &held)?;
         let (memory, changes) = self.remember(before, &book, &held);
@@ -73,7 +73,7 @@ impl NameSources<'_> {
         Ok(NameReview { book, memory, changes, troubles })
     }
 
-    fn book(&self, memory: &NameMemory, held: &BTreeSet<Party>) -> Result<AddressBook, String> {
+    fn book(&self, memory: &NameBindings, held: &BTreeSet<Party>) -> Result<AddressBook, String> {
         let mut trusted = AddressBook::default();
         for (name, party) in self.keys {
             if memory.of(name).map_or(memory.lost.is_empty(), |known| known.party == *party) {
@@ -100,10 +100,10 @@ impl NameSources<'_> {
 
     fn remember(
         &self,
-        before: &NameMemory,
+        before: &NameBindings,
         book: &AddressBook,
         held: &BTreeSet<Party>,
-    ) -> (NameMemory, Vec<NameWarning>) {
+    ) -> (NameBindings, Vec<NameWarning>) {
         let (mut memory, mut changes) = (before.clone(), Vec::new());
         let with_key: BTreeSet<(&str, Party)> =
             self.keys.iter().filter_map(|(name, party)| book.entry(name).filter(|entry| entry.1 == *party)).collect();
@@ -111,7 +111,7 @@ impl NameSources<'_> {
             if book.entry(&known.name).is_none_or(|entry| !with_key.contains(&entry)) {
                 let now = self.keys.iter().find(|(_, party)| **party == known.party).map_or("", |(name, _)| name);
                 changes.push(about(&known.name, format!("its key is now called {}", quoted_text(now))));
-                memory.remember(RememberedName { is_own: false, ..known.clone() });
+                memory.remember(NameBinding { is_own: false, ..known.clone() });
             }
         }
         for (name, party) in book.parties() {
@@ -123,7 +123,7 @@ impl NameSources<'_> {
                 known.is_some_and(|known| known.is_own && known.party == party) || before.lost.contains(&party);
             let is_missing = was_own && !held.contains(&party) && !self.elsewhere.contains(&party);
             let is_own = is_missing || with_key.contains(&(name, party));
-            memory.remember(RememberedName { name: name.to_owned(), party, is_own });
+            memory.remember(NameBinding { name: name.to_owned(), party, is_own });
         }
         for asset in book.assets() {
             if let Some(old) = memory.issuers.insert(asset.symbol, asset.issuer).filter(|old| *old != asset.issuer) {
@@ -137,7 +137,7 @@ impl NameSources<'_> {
         (memory, changes)
     }
 
-    fn troubles(&self, memory: &NameMemory, book: &AddressBook, held: &BTreeSet<Party>) -> Vec<NameWarning> {
+    fn troubles(&self, memory: &NameBindings, book: &AddressBook, held: &BTreeSet<Party>) -> Vec<NameWarning> {
         let mut troubles = Vec::new();
         for (name, party) in self.keys.iter().filter(|(name, party)| book.party(name) != Ok(**party)) {
             let meant = memory.of(name).map_or_else(
@@ -145,14 +145,15 @@ impl NameSources<'_> {
                 |known| format!("previously referred to {}", known.party.address()),
             );
             let why = format!("its key belongs to {}, but the name {meant}", party.address());
-            troubles.push(about(name, format!("{why}. Restore the correct key and restart the desk. {HOW_TO_CHANGE}")));
+            troubles
+                .push(about(name, format!("{why}. Restore the correct key and restart the desk. {REBINDING_ADVICE}")));
         }
         let is_replaced = |name: &str| self.keys.keys().any(|key| AddressBook::is_same_name(key, name));
         for known in memory.own().filter(|known| !held.contains(&known.party) && !is_replaced(&known.name)) {
             let why = format!("its key is missing, so the desk cannot act for {}", known.party.address());
             let advice = "Restore the key or correct --keys, then restart the desk. If the party now signs \
                 externally, add it with `follow`. If it is retired, stop the desk and delete its line in names.txt";
-            troubles.push(about(&known.name, format!("{why}. {advice}. {HOW_TO_CHANGE}")));
+            troubles.push(about(&known.name, format!("{why}. {advice}. {REBINDING_ADVICE}")));
         }
         troubles.extend(memory.lost.iter().map(|lost| NameWarning {
             subject: WarningSubject::Party(*lost),

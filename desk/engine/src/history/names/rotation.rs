@@ -27,7 +27,7 @@ const KEY_SERVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The suffix of the message for a party that is blocked by an unavailable HSM. Unlike a missing key, this condition is
 /// retryable.
-const RESUMES_WITH_TOKEN: &str = ". The desk resumes when the token works again";
+const HSM_RETRY_SUFFIX: &str = ". The desk resumes when the token works again";
 
 impl Names {
     /// Reloads the party files, and blocks or unblocks parties. Returns the policies of all followed parties. Call it regularly.
@@ -147,7 +147,7 @@ impl Names {
         } else if count < usize::from(threshold)
             && let Some(fault) = keys.token_faults(&self.client).pop_first()
         {
-            Some(format!("{fault}{RESUMES_WITH_TOKEN}"))
+            Some(format!("{fault}{HSM_RETRY_SUFFIX}"))
         } else if count < usize::from(threshold) {
             Some(format!(
                 "the desk holds {count} of its current spend keys, but needs {threshold}. Copy its current party file and \
@@ -237,7 +237,7 @@ impl Names {
     pub(crate) fn expect_unblocked(&self, party: &Party) -> Result<(), EngineError> {
         match self.why_blocked(party) {
             None => Ok(()),
-            Some(why) if why.ends_with(RESUMES_WITH_TOKEN) => {
+            Some(why) if why.ends_with(HSM_RETRY_SUFFIX) => {
                 Err(Problem::new(proto::ProblemKind::Unreachable, why).into())
             }
             Some(why) => Err(EngineError::NoKey(why)),

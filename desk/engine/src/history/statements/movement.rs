@@ -124,12 +124,12 @@ struct TransactionEffect {
 
 /// The accumulated effects of consecutive batches on a set of parties.
 #[derive(Debug, Default)]
-pub(super) struct Effects {
+pub(super) struct BatchEffects {
     transactions: BTreeMap<Sequence, TransactionEffect>,
     outputs: usize,
 }
 
-impl Effects {
+impl BatchEffects {
     /// The number of outputs that were created or consumed.
     pub(super) const fn outputs(&self) -> usize {
         self.outputs

@@ -18,8 +18,8 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::movement::Effects;
-use super::store::{Checkpoint, Cut, MovementStore, RecordingPace, RecordingProgress};
+use super::movement::BatchEffects;
+use super::store::{Checkpoint, HistoryCut, MovementStore, RecordingMode, RecordingProgress};
 use crate::history::follower::{Follower, kept_beginning};
 use crate::history::holdings::Holdings;
 use crate::history::journal::{HistoryPoint, Journal};
@@ -31,13 +31,13 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which progress without movements is saved. It can be long, because lost progress is simply reread.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of outputs that triggers a commit. The last batch may exceed it.
-const OUTPUTS_MAX: usize = 20_000;
+const COMMIT_OUTPUTS_MAX: usize = 20_000;
 /// The number of events per read from the journal. Each read blocks instructions from using the journal.
 const EVENTS_PER_READ: usize = 256;
 /// How long a node may send nothing although there are further batches. A node is silent while it searches old batches,
 /// so the timeout doubles after each attempt that receives nothing, up to about an hour.
-const SILENCE: Duration = Duration::from_secs(2);
-const SILENCE_DOUBLINGS_MAX: u32 = 11;
+const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT_DOUBLINGS_MAX: u32 = 11;
 /// How long a commit waits for the journal, while the stream is not read.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -81,8 +81,8 @@ pub(super) struct Recorder {
 }
 
 /// The progress of reading one update stream.
-struct Reading {
-    pace: RecordingPace,
+struct StreamProgress {
+    pace: RecordingMode,
     parties: Arc<BTreeSet<Party>>,
     /// The tag of the cluster's incarnation.
     life: u64,
@@ -91,12 +91,20 @@ struct Reading {
     next: HistoryPoint,
     /// The head just before `next`. `effects` holds the changes between `stored` and `next`.
     head: Option<Head>,
-    effects: Effects,
+    effects: BatchEffects,
 }
 
-impl Reading {
-    fn new(pace: RecordingPace, parties: BTreeSet<Party>, life: u64, next: HistoryPoint) -> Self {
-        Self { pace, parties: Arc::new(parties), life, stored: next, next, head: None, effects: Effects::default() }
+impl StreamProgress {
+    fn new(pace: RecordingMode, parties: BTreeSet<Party>, life: u64, next: HistoryPoint) -> Self {
+        Self {
+            pace,
+            parties: Arc::new(parties),
+            life,
+            stored: next,
+            next,
+            head: None,
+            effects: BatchEffects::default(),
+        }
     }
 
     fn take(&mut self, update: &Update) -> Result<(), Problem> {
@@ -185,7 +193,7 @@ impl Recorder {
                 self.sum_gap(party).await?;
             }
             let Some((from, parties)) = behind else { return std::future::pending().await };
-            self.catch_up(Reading::new(RecordingPace::Behind, parties.clone(), life, from), next)
+            self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties.clone(), life, from), next)
                 .await
                 .map(|()| parties)
         };
@@ -195,13 +203,13 @@ impl Recorder {
             // nothing is committed without the party.
             biased;
             () = changed => return Ok(()),
-            ended = Box::pin(self.follow(Reading::new(RecordingPace::InStep, in_step, life, next))) => return ended,
+            ended = Box::pin(self.follow(StreamProgress::new(RecordingMode::UpToDate, in_step, life, next))) => return ended,
             caught_up = Box::pin(beside) => caught_up?,
         };
         // The up-to-date parties wait while the backfilled parties read the batches that arrived in the meantime.
         match enrol().await? {
             RecordingProgress { next, behind: Some((from, parties)), .. } if !parties.is_disjoint(&caught_up) => {
-                self.catch_up(Reading::new(RecordingPace::Behind, parties, life, from), next).await
+                self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties, life, from), next).await
             }
             RecordingProgress { .. } => Ok(()),
         }
@@ -235,7 +243,7 @@ impl Recorder {
     }
 
     /// Records batches as they come.
-    async fn follow(&self, mut reading: Reading) -> Result<(), Problem> {
+    async fn follow(&self, mut reading: StreamProgress) -> Result<(), Problem> {
         let Some(mut updates) = self.open(&mut reading, None).await? else { return Ok(()) };
         let (mut awaited, mut committed_at, mut heard_at) = (self.awaited.subscribe(), Instant::now(), Instant::now());
         let mut is_behind = false;
@@ -243,7 +251,7 @@ impl Recorder {
             let (unstored, outputs) = (reading.stored.batch..reading.next.batch, reading.effects.outputs());
             let due = committed_at + if outputs > 0 { COMMIT_INTERVAL } else { PROGRESS_INTERVAL };
             let is_needed = unstored.contains(&*awaited.borrow_and_update());
-            if is_needed || outputs >= OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= due) {
+            if is_needed || outputs >= COMMIT_OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= due) {
                 self.commit(&mut reading).await?;
                 self.recorded.send_modify(|recorded| (recorded.batch, recorded.problem) = (unstored.end - 1, None));
                 (committed_at, heard_at) = (Instant::now(), Instant::now());
@@ -270,7 +278,7 @@ impl Recorder {
     }
 
     /// Records the batches before `end`.
-    async fn catch_up(&self, mut reading: Reading, end: HistoryPoint) -> Result<(), Problem> {
+    async fn catch_up(&self, mut reading: StreamProgress, end: HistoryPoint) -> Result<(), Problem> {
         let mut updates = loop {
             match self.open(&mut reading, Some(end)).await? {
                 Some(updates) => break updates,
@@ -286,7 +294,7 @@ impl Recorder {
                 true => reading.take(&update)?,
                 false => reading.next = end,
             }
-            if reading.effects.outputs() >= OUTPUTS_MAX || reading.next.batch >= end.batch {
+            if reading.effects.outputs() >= COMMIT_OUTPUTS_MAX || reading.next.batch >= end.batch {
                 self.commit(&mut reading).await?;
             }
         }
@@ -295,7 +303,7 @@ impl Recorder {
 
     /// Opens the update stream at the next unread batch. If that batch was pruned, records the gap instead, advances
     /// `progress` to the end of the gap, and returns `None`.
-    async fn open(&self, reading: &mut Reading, end: Option<HistoryPoint>) -> Result<Option<Updates>, Problem> {
+    async fn open(&self, reading: &mut StreamProgress, end: Option<HistoryPoint>) -> Result<Option<Updates>, Problem> {
         match self.updates(reading, reading.next.batch, false).await {
             Err(pruned) if pruned.earliest_batch > Some(reading.next.batch) => {}
             updates => return updates.map(Some),
@@ -318,14 +326,14 @@ impl Recorder {
         Ok(None)
     }
 
-    async fn updates(&self, reading: &Reading, from_batch: u64, with_records: bool) -> Result<Updates, Problem> {
+    async fn updates(&self, reading: &StreamProgress, from_batch: u64, with_records: bool) -> Result<Updates, Problem> {
         // An empty list would select all parties.
         let nobody = reading.parties.is_empty().then(|| self.follower.nobody());
         let parties = reading.parties.iter().copied().chain(nobody).collect();
         self.client.updates(&Watch { from_batch, parties, with_records }).await
     }
 
-    async fn commit(&self, reading: &mut Reading) -> Result<(), Problem> {
+    async fn commit(&self, reading: &mut StreamProgress) -> Result<(), Problem> {
         let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
         timeout(JOURNAL_TIMEOUT, self.follower.until_reached(reading.next.batch - 1)).await.map_err(late)?;
         let (mut effects, mut first) = (std::mem::take(&mut reading.effects), reading.stored.position());
@@ -352,7 +360,7 @@ impl Recorder {
 
     /// Fetches the missing transaction ids. Records are requested only where needed, because a ledger that is not
     /// private sends the records of all parties.
-    async fn name_transactions(&self, reading: &Reading, effects: &mut Effects) -> Result<(), Problem> {
+    async fn name_transactions(&self, reading: &StreamProgress, effects: &mut BatchEffects) -> Result<(), Problem> {
         let batches = effects.unnamed_batches();
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(()) };
         let mut updates = self.updates(reading, *first, true).await?;
@@ -373,23 +381,23 @@ impl Recorder {
             add_to(&mut held, asset, AssetBalance { free: sum.free.into(), locked: sum.locked.into() });
         }
         self.until_recorded(head.batch, None).await;
-        self.store.run(move |tables| tables.sum_gap(&party, Cut(head.log_time, head.size), held)).await?;
+        self.store.run(move |tables| tables.sum_gap(&party, HistoryCut(head.log_time, head.size), held)).await?;
         self.recorded.send_modify(|recorded| _ = recorded.parties.insert(party));
         Ok(())
     }
 
-    const fn silences(&self, pace: RecordingPace) -> &AtomicU32 {
+    const fn silences(&self, pace: RecordingMode) -> &AtomicU32 {
         match pace {
-            RecordingPace::InStep => &self.silences[0],
-            RecordingPace::Behind => &self.silences[1],
+            RecordingMode::UpToDate => &self.silences[0],
+            RecordingMode::Backfill => &self.silences[1],
         }
     }
 
-    fn patience(&self, pace: RecordingPace) -> Duration {
-        SILENCE * (1 << self.silences(pace).load(Ordering::Relaxed).min(SILENCE_DOUBLINGS_MAX))
+    fn patience(&self, pace: RecordingMode) -> Duration {
+        IDLE_TIMEOUT_MIN * (1 << self.silences(pace).load(Ordering::Relaxed).min(IDLE_TIMEOUT_DOUBLINGS_MAX))
     }
 
-    fn silence(&self, pace: RecordingPace) -> Problem {
+    fn silence(&self, pace: RecordingMode) -> Problem {
         self.silences(pace).fetch_add(1, Ordering::Relaxed);
         Problem::new(ProblemKind::StaleRead, "the node is not sending updates")
     }

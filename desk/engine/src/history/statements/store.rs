@@ -18,9 +18,9 @@ use crate::history::journal::HistoryPoint;
 use crate::model::record::time_text;
 
 /// The movement store's file name in the data directory.
-const FILE: &str = "movements.sqlite";
+const FILE_NAME: &str = "movements.sqlite";
 const SCHEMA: Schema =
-    Schema { name: "movements", migrations: &[TABLES], explain: |fault| format!("{fault}. {AFTER_DAMAGE}") };
+    Schema { name: "movements", migrations: &[TABLES], explain: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
 /// While there are no movements, one head is retained per period of this length, so that a restore requires rereading
 /// at most an hour of history.
 const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
@@ -43,7 +43,7 @@ const TABLES: &str = "
     CREATE TABLE gaps (party BLOB, batch INTEGER, gap BLOB NOT NULL, PRIMARY KEY (party, batch)) WITHOUT ROWID;
 ";
 
-const AFTER_DAMAGE: &str = "If the file is corrupt, restore it from a backup. Alternatively, move it away with its \
+const CORRUPTION_ADVICE: &str = "If the file is corrupt, restore it from a backup. Alternatively, move it away with its \
     -wal and -shm files, and the desk rebuilds it from the history that the ledger retains";
 
 /// A head on which the stored movements depend, and the tag of the cluster incarnation in which it was read.
@@ -52,9 +52,9 @@ pub(super) type Checkpoint = (Head, u64);
 /// A point in the ledger's history, as a log time and a log position. Log time never decreases, so both sort the same
 /// way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Cut(pub(super) LogTime, pub(super) Sequence);
+pub(super) struct HistoryCut(pub(super) LogTime, pub(super) Sequence);
 
-impl Cut {
+impl HistoryCut {
     /// Returns the point before all transactions that have this log time.
     pub(super) const fn at(time: LogTime) -> Self {
         Self(time, Sequence::new(0))
@@ -102,9 +102,9 @@ pub(super) struct RecordingProgress {
 
 /// Selects whose progress a write advances: the up-to-date parties, or the parties being backfilled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RecordingPace {
-    InStep,
-    Behind,
+pub(super) enum RecordingMode {
+    UpToDate,
+    Backfill,
 }
 
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl MovementStore {
     /// Opens the store. With `set_aside_at`, an existing file is renamed with that timestamp, and a new store is
     /// created.
     pub(crate) fn open(disk: &dyn DeskDisk, folder: &Path, set_aside_at: Option<LogTime>) -> Result<Self, DeskFault> {
-        let path = &folder.join(FILE);
+        let path = &folder.join(FILE_NAME);
         match set_aside_at {
             // SQLite would apply the log of a deleted file to the new one
             _ if !disk.exists(path) => rename(disk, path, &path.with_extension("deleted.sqlite"))?,
@@ -134,12 +134,12 @@ impl MovementStore {
         job: impl FnOnce(&MovementTables<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         let result = self.database.run(|connection| in_transaction(connection, |it| job(&MovementTables(it))));
-        result.await.map_err(|gone| disk_failed(FILE, gone))?.map_err(|fault| match is_locked(&fault) {
+        result.await.map_err(|gone| disk_failed(FILE_NAME, gone))?.map_err(|fault| match is_locked(&fault) {
             true => Problem::new(
                 ProblemKind::Overloaded,
-                format!("another process has locked the desk's {FILE}: release that lock"),
+                format!("another process has locked the desk's {FILE_NAME}: release that lock"),
             ),
-            false => disk_failed(FILE, format!("{fault}. {AFTER_DAMAGE}")),
+            false => disk_failed(FILE_NAME, format!("{fault}. {CORRUPTION_ADVICE}")),
         })
     }
 }
@@ -150,14 +150,14 @@ pub(super) struct MovementTables<'a>(&'a Connection);
 /// Queries that read the movement store.
 impl MovementTables<'_> {
     /// Returns a party's balances just before `cut`, which must not be inside a gap.
-    pub(super) fn balances(&self, party: &Party, cut: Cut) -> Result<AssetBalances> {
+    pub(super) fn balances(&self, party: &Party, cut: HistoryCut) -> Result<AssetBalances> {
         let (mut balances, mut after) = (AssetBalances::new(), Vec::new());
         let next_asset = "SELECT asset FROM sums WHERE party = ? AND asset > ? ORDER BY asset LIMIT 1";
         while let Some(asset) = self.one::<AssetType>(next_asset, params![party.as_bytes(), after])? {
             add_to(&mut balances, asset, self.sum(party, &asset, cut)?);
             after = canonical_bytes(&asset);
         }
-        let passed = self.gaps(party)?.into_iter().filter(|gap| Cut::of(&gap.until) <= cut);
+        let passed = self.gaps(party)?.into_iter().filter(|gap| HistoryCut::of(&gap.until) <= cut);
         passed.filter_map(|gap| gap.change).flatten().for_each(|(asset, change)| add_to(&mut balances, asset, change));
         Ok(balances)
     }
@@ -166,7 +166,7 @@ impl MovementTables<'_> {
     pub(super) fn postings(
         &self,
         party: &Party,
-        (from, to): (Cut, Cut),
+        (from, to): (HistoryCut, HistoryCut),
         mut take: impl FnMut(Posting) -> bool,
     ) -> Result<()> {
         let mut statement = self.0.prepare_cached(
@@ -202,7 +202,7 @@ impl MovementTables<'_> {
         self.one("SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1", [integer(batch)])
     }
 
-    fn sum(&self, party: &Party, asset: &AssetType, cut: Cut) -> Result<AssetBalance> {
+    fn sum(&self, party: &Party, asset: &AssetType, cut: HistoryCut) -> Result<AssetBalance> {
         let query = "SELECT sum FROM sums WHERE party = ? AND asset = ? AND (time, sequence) < (?, ?)
                      ORDER BY time DESC, sequence DESC LIMIT 1";
         let (time, sequence) = cut.key();
@@ -266,9 +266,9 @@ impl MovementTables<'_> {
 
     /// Appends postings, which must be in log order.
     pub(super) fn add_postings(&self, postings: &[(Party, Posting)]) -> Result<()> {
-        let mut changes = BTreeMap::<_, BTreeMap<u64, (Cut, AssetBalance)>>::new();
+        let mut changes = BTreeMap::<_, BTreeMap<u64, (HistoryCut, AssetBalance)>>::new();
         for (party, posting) in postings {
-            let cut = Cut(posting.time, posting.sequence);
+            let cut = HistoryCut(posting.time, posting.sequence);
             let row = params![party.as_bytes(), cut.key().0, cut.key().1, canonical_bytes(posting)];
             self.execute("INSERT INTO postings VALUES (?, ?, ?, ?)", row)?;
             for movement in &posting.movements {
@@ -279,7 +279,7 @@ impl MovementTables<'_> {
             }
         }
         for ((party, asset), batches) in changes {
-            let mut sum = self.sum(party, &asset, Cut::at(LogTime::from_unix_millis(u64::MAX)))?;
+            let mut sum = self.sum(party, &asset, HistoryCut::at(LogTime::from_unix_millis(u64::MAX)))?;
             for (cut, change) in batches.into_values() {
                 sum += change;
                 let (time, sequence) = cut.key();
@@ -290,10 +290,10 @@ impl MovementTables<'_> {
         Ok(())
     }
 
-    pub(super) fn advance(&self, pace: RecordingPace, parties: &BTreeSet<Party>, next: &HistoryPoint) -> Result<()> {
+    pub(super) fn advance(&self, pace: RecordingMode, parties: &BTreeSet<Party>, next: &HistoryPoint) -> Result<()> {
         match pace {
-            RecordingPace::InStep => self.set_next(next),
-            RecordingPace::Behind => parties.iter().try_for_each(|party| self.set_behind(party, Some(next))),
+            RecordingMode::UpToDate => self.set_next(next),
+            RecordingMode::Backfill => parties.iter().try_for_each(|party| self.set_behind(party, Some(next))),
         }
     }
 
@@ -317,7 +317,7 @@ impl MovementTables<'_> {
 
     /// Sets the net change of the party's last gap, so that the recorded balances at `cut` equal the holdings on the
     /// ledger.
-    pub(super) fn sum_gap(&self, party: &Party, cut: Cut, mut held: AssetBalances) -> Result<()> {
+    pub(super) fn sum_gap(&self, party: &Party, cut: HistoryCut, mut held: AssetBalances) -> Result<()> {
         let Some(gap) = self.unsummed_gap(party)? else { return Ok(()) };
         self.balances(party, cut)?.into_iter().for_each(|(asset, recorded)| add_to(&mut held, asset, -recorded));
         self.set_gap(party, &MovementGap { change: Some(held), ..gap })
@@ -332,7 +332,7 @@ impl MovementTables<'_> {
             if let Some(gap) = self.gaps(&party)?.into_iter().find(|gap| gap.until.batch > point.batch) {
                 point = earlier(point, gap.from);
             }
-            let (time, sequence) = Cut::of(&point).key();
+            let (time, sequence) = HistoryCut::of(&point).key();
             for table in ["postings", "sums"] {
                 let deletion = format!("DELETE FROM {table} WHERE party = ? AND (time, sequence) >= (?, ?)");
                 self.execute(&deletion, params![party.as_bytes(), time, sequence])?;

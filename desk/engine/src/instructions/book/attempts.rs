@@ -4,11 +4,11 @@ use ledger::{Leg, Party, SettlementReference, TermsId};
 
 use super::Book;
 use crate::instructions::entry::QueuedInstruction;
-use crate::instructions::funds::Need;
+use crate::instructions::funds::FundingNeed;
 use crate::instructions::matching::SideId;
 use crate::instructions::offer::Offer;
 use crate::model::instruction::FurtherReferences;
-use crate::model::request::KeptAction;
+use crate::model::request::QueuedAction;
 use crate::settle::resolver::Commitment;
 use crate::settle::swap::DeskSwap;
 
@@ -40,7 +40,7 @@ pub(in crate::instructions) struct Attempt {
     /// Copies of the instructions from when the attempt started.
     pub(in crate::instructions) entries: Vec<QueuedInstruction>,
     /// The funds that are reserved for the attempt.
-    needs: Vec<Need>,
+    needs: Vec<FundingNeed>,
 }
 
 impl Book {
@@ -79,7 +79,7 @@ impl Book {
     pub(in crate::instructions) fn begin_attempt(
         &mut self,
         numbers: &[u64],
-        needs: Vec<Need>,
+        needs: Vec<FundingNeed>,
         kind: AttemptKind,
     ) -> Attempt {
         let mut entries = Vec::new();
@@ -117,20 +117,20 @@ impl Book {
             AttemptWork::Swap(DeskSwap::new(first.terms(), references, &FurtherReferences::default()))
         };
         Some(match (entry.details.action, &entry.partner) {
-            (KeptAction::Pay, _) => AttemptWork::Commit(own.0, own.1, Commitment::Pay(deliver)),
-            (KeptAction::Issue, _) => AttemptWork::Commit(own.0, own.1, Commitment::Issue(deliver)),
-            (KeptAction::Swap, _) => swap(entry, entry.references().pop()?),
-            (KeptAction::Trade, Some((SideId::Kept(partner), _))) => {
+            (QueuedAction::Pay, _) => AttemptWork::Commit(own.0, own.1, Commitment::Pay(deliver)),
+            (QueuedAction::Issue, _) => AttemptWork::Commit(own.0, own.1, Commitment::Issue(deliver)),
+            (QueuedAction::Swap, _) => swap(entry, entry.references().pop()?),
+            (QueuedAction::Trade, Some((SideId::Queued(partner), _))) => {
                 let partner = &self.entries.get(partner)?.entry;
                 // Use the seller's terms, as a trade between two desks does.
                 let (seller, buyer) = if entry.details.is_purchase() { (partner, entry) } else { (entry, partner) };
                 swap(seller, (buyer.party(), buyer.reference.clone()))
             }
-            (KeptAction::Trade, Some((SideId::Offer(position), _))) => {
+            (QueuedAction::Trade, Some((SideId::Offer(position), _))) => {
                 AttemptWork::Accept(own.0, own.1, Box::new(self.offers.get(position)?.0.clone()))
             }
-            (KeptAction::Trade, None) if entry.makes_offers() => AttemptWork::Offer(Box::new(entry.clone())),
-            (KeptAction::Trade, None) => return None,
+            (QueuedAction::Trade, None) if entry.makes_offers() => AttemptWork::Offer(Box::new(entry.clone())),
+            (QueuedAction::Trade, None) => return None,
         })
     }
 

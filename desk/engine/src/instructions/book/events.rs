@@ -5,11 +5,11 @@ use flaws::{Flaw, is_planted};
 use ledger::{EventKind, NoteId};
 
 use super::{AttemptKind, Book};
-use crate::instructions::entry::{DESK, InstructionEnd, KeptState};
+use crate::instructions::entry::{DESK_ACTOR, InstructionEnd, QueuedState};
 use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
 use crate::instructions::offer::{Offer, is_locked_by};
-use crate::model::control::Stop;
+use crate::model::control::StopReason;
 use crate::model::position::ReaderPosition;
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
@@ -47,7 +47,8 @@ impl Book {
         }
         let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
         // other terms may be the amended ones, which another desk has settled properly
-        let stop = open.entry.stop().filter(|stop| *stop != Stop::OtherTerms || open.entry.has_settled_as(record));
+        let stop =
+            open.entry.stop().filter(|stop| *stop != StopReason::OtherTerms || open.entry.has_settled_as(record));
         if let Some(stop) = stop.filter(|_| is_settled) {
             open.entry.report_exception(stop, transaction, self.now);
             self.changed.insert(number);
@@ -91,7 +92,7 @@ impl Book {
         let settled = InstructionEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted };
         match open.entry.is_offered {
             true => self.touch(number).into_iter().for_each(|open| open.settled = Some(settled.clone())),
-            false => self.end(number, DESK, settled),
+            false => self.end(number, DESK_ACTOR, settled),
         }
     }
 
@@ -110,7 +111,8 @@ impl Book {
         let (Some(leg), None, true) = (record.legs.first(), record.terms, is_new) else { return };
         let mut own =
             record.references.iter().filter_map(|(by, it, _)| self.by_note.get(&NoteId::of_reference(by, it)));
-        if !own.any(|number| self.entries.get(number).is_some_and(|open| open.entry.state == KeptState::LackingFunds)) {
+        if !own.any(|number| self.entries.get(number).is_some_and(|open| open.entry.state == QueuedState::LackingFunds))
+        {
             self.queues.note_funding(&(leg.receiver, leg.asset));
         }
     }
@@ -163,7 +165,7 @@ impl Book {
                 ),
             ),
         };
-        self.edit(number, DESK, what, |entry| entry.is_offered = is_offered);
+        self.edit(number, DESK_ACTOR, what, |entry| entry.is_offered = is_offered);
         suspension.into_iter().for_each(|why| self.suspend(number, why));
     }
 }

@@ -7,8 +7,8 @@ use ledger::Leg;
 
 use super::{Attempt, AttemptKind, AttemptWork, Book, OpenEntry};
 use crate::instructions::candidates::{NettingAccount, NettingCandidate, NettingWindow, net_debits};
-use crate::instructions::entry::DESK;
-use crate::instructions::funds::{Account, Need};
+use crate::instructions::entry::DESK_ACTOR;
+use crate::instructions::funds::{Account, FundingNeed};
 use crate::instructions::queues::Rank;
 use crate::instructions::steps::HistoryEvent;
 use crate::settle::resolver::Commitment;
@@ -66,8 +66,8 @@ impl Book {
     pub(in crate::instructions) fn begin_netting(&mut self, set: &[NettingCandidate]) -> Option<Attempt> {
         let is_same =
             |chosen: &NettingCandidate| self.candidate(chosen.rank).is_some_and(|it| it.trade == chosen.trade);
-        let needs: Vec<Need> = net_debits(set.iter());
-        let is_covered = |need: &Need| self.queues.funds.free(&need.account) >= Some(need.quantity);
+        let needs: Vec<FundingNeed> = net_debits(set.iter());
+        let is_covered = |need: &FundingNeed| self.queues.funds.free(&need.account) >= Some(need.quantity);
         if !set.iter().all(is_same) || !needs.iter().all(is_covered) {
             self.queues.reseed(set.iter().map(|it| it.rank));
             return None;
@@ -76,7 +76,7 @@ impl Book {
         let numbers: Vec<u64> = set.iter().flat_map(|it| self.members(it.rank.1)).collect();
         for number in &numbers {
             if self.entries.get(number).is_some_and(|open| !open.was_just_chosen()) {
-                self.edit(*number, DESK, HistoryEvent::ChosenForNetting, |_entry| {});
+                self.edit(*number, DESK_ACTOR, HistoryEvent::ChosenForNetting, |_entry| {});
             }
         }
         Some(self.begin_attempt(&numbers, needs, AttemptKind::Netted))

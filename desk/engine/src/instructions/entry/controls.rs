@@ -7,11 +7,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use flaws::{Flaw, is_planted};
 use ledger::{LogTime, TransactionId};
 
-use super::{DESK, InstructionDetails, QueuedInstruction};
+use super::{DESK_ACTOR, InstructionDetails, QueuedInstruction};
 use crate::instructions::hold::HoldReason;
 use crate::model::caller::Caller;
 use crate::model::control::{
-    Approval, BoundTerms, Control, ControlChain, ControlReplica, Hold, HoldLevel, HoldSource, Stop,
+    Approval, BoundTerms, Control, ControlChain, ControlReplica, Hold, HoldLevel, HoldSource, StopReason,
 };
 
 /// The maximum number of authors in a marker, which bounds the marker's size. The newest authors are included.
@@ -54,7 +54,7 @@ impl QueuedInstruction {
         self.controls.replicas.iter().fold(Control::default(), |all, replica| all.join(&replica.control))
     }
 
-    pub(in crate::instructions) fn stop(&self) -> Option<Stop> {
+    pub(in crate::instructions) fn stop(&self) -> Option<StopReason> {
         let control = self.control();
         control.stop(control.terms.is_some().then(|| self.terms_digest()))
     }
@@ -85,7 +85,7 @@ impl QueuedInstruction {
     /// Handles a resubmission that requests a hold. A released instruction stays released. If the response will show a
     /// hold, the actor's hold is placed too, because that response acknowledges it.
     pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
-        if !self.holds().is_empty() || self.stop() == Some(Stop::OtherTerms) {
+        if !self.holds().is_empty() || self.stop() == Some(StopReason::OtherTerms) {
             self.place_hold(actor, now);
         }
     }
@@ -178,17 +178,22 @@ impl QueuedInstruction {
         if self.control() != before {
             let lifted =
                 if before.holds.is_empty() && self.approval == Approval::Given { "approved" } else { "released" };
-            let state = self.stop().map_or(lifted, Stop::words);
-            self.note(now, DESK, format!("learned from the ledger that it is {state}"));
+            let state = self.stop().map_or(lifted, StopReason::words);
+            self.note(now, DESK_ACTOR, format!("learned from the ledger that it is {state}"));
         }
     }
 
     /// Records that the instruction's reference settled although the instruction was stopped.
-    pub(in crate::instructions) fn report_exception(&mut self, stop: Stop, transaction: TransactionId, now: LogTime) {
+    pub(in crate::instructions) fn report_exception(
+        &mut self,
+        stop: StopReason,
+        transaction: TransactionId,
+        now: LogTime,
+    ) {
         if self.controls.exception.is_none() && !is_planted(Flaw::ExceptionUnreported) {
             let what = format!("its reference settled in transaction {transaction} although it was {}", stop.words());
             tracing::warn!(reference = self.reference.as_str(), "a queued instruction settled despite a stop: {what}");
-            self.note(now, DESK, format!("found that {what}"));
+            self.note(now, DESK_ACTOR, format!("found that {what}"));
             self.controls.exception = Some(what);
         }
     }

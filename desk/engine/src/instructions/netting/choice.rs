@@ -16,14 +16,14 @@ use tokio::time::Instant;
 
 use super::weights::{UnitValue, Weights};
 use crate::instructions::candidates::{NettingCandidate, NettingWindow, net_debits};
-use crate::instructions::funds::{Account, Need};
+use crate::instructions::funds::{Account, FundingNeed};
 use crate::instructions::queues::Rank;
 
 /// A solver budget that allows only gross settlement and other steps that need no search.
 const NO_SEARCH: Budget = Budget { work: 0, trades_max: usize::MAX };
 
 /// The ratio between two weights above which the solver's numerical tolerances hide the smaller one.
-const TIER_RATIO: u64 = 1 << 16;
+const WEIGHT_TIER_RATIO: u64 = 1 << 16;
 
 #[derive(Debug)]
 pub(super) struct NettingRules {
@@ -34,12 +34,12 @@ pub(super) struct NettingRules {
     pub(super) deadline: Instant,
 }
 
-type Set<'a> = Vec<&'a NettingCandidate>;
+type CandidateSet<'a> = Vec<&'a NettingCandidate>;
 
 /// Whether netting may use reserved funds for settlements other than the one that reserved them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Savings {
-    Open,
+enum ReservedFunds {
+    Usable,
     Protected,
 }
 
@@ -53,7 +53,7 @@ pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<Ne
         while let Some(part) = parts.pop() {
             let (chosen, lighter) = chooser.choose_heaviest(part);
             for set in chosen {
-                for Need { account, quantity } in net_debits(set.iter().copied()) {
+                for FundingNeed { account, quantity } in net_debits(set.iter().copied()) {
                     *chooser.spent.entry(account).or_default() += quantity;
                 }
                 taken.extend(set.iter().map(|candidate| candidate.rank));
@@ -66,7 +66,7 @@ pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<Ne
 }
 
 /// Splits the candidates into components that share no account from which any candidate pays.
-fn competing(set: Set<'_>) -> Vec<Set<'_>> {
+fn competing(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
     let paying: BTreeSet<Account> = set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
     connected_by(set, |leg| {
         let (from, to) = ((leg.payer, leg.asset), (leg.receiver, leg.asset));
@@ -80,29 +80,29 @@ fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
 
 /// Returns the sets of candidates that may share a transaction. Without groups, there is one set. Otherwise there is
 /// one per group, and then one per pair of parties that is in no group.
-fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<Set<'a>> {
+fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<CandidateSet<'a>> {
     let Some(groups) = groups else { return vec![candidates.iter().collect()] };
-    let mut pairs = BTreeMap::<BTreeSet<Party>, Set<'a>>::new();
+    let mut pairs = BTreeMap::<BTreeSet<Party>, CandidateSet<'a>>::new();
     candidates.iter().for_each(|candidate| pairs.entry(parties_of(candidate)).or_default().push(candidate));
     let of_group = |group: &BTreeSet<Party>| {
         let within = pairs.iter().filter(|(pair, _)| pair.is_subset(group));
-        let mut scope: Set<'a> = within.flat_map(|(_, of_pair)| of_pair).copied().collect();
+        let mut scope: CandidateSet<'a> = within.flat_map(|(_, of_pair)| of_pair).copied().collect();
         scope.sort_by_key(|candidate| candidate.rank);
         scope
     };
-    let mut scopes: Vec<Set<'a>> = groups.iter().map(of_group).collect();
+    let mut scopes: Vec<CandidateSet<'a>> = groups.iter().map(of_group).collect();
     pairs.retain(|pair, _| !groups.iter().any(|group| pair.is_subset(group)));
     scopes.extend(pairs.into_values());
     scopes
 }
 
 /// Splits a set into components that have no party in common, preserving the candidates' order.
-fn connected(set: Set<'_>) -> Vec<Set<'_>> {
+fn connected(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
     connected_by(set, |leg| [leg.payer, leg.receiver])
 }
 
 /// Splits a set into components whose legs have no key in common.
-fn connected_by<K: Ord + Copy>(set: Set<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<Set<'_>> {
+fn connected_by<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
     let mut parents = BTreeMap::<K, K>::new();
     let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
     let first_key = |candidate: &NettingCandidate| candidate.legs.iter().flat_map(&keys_of).next();
@@ -113,7 +113,7 @@ fn connected_by<K: Ord + Copy>(set: Set<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -
                 .extend(roots.filter(|(one, other)| one != other).map(|(one, other)| (one.max(other), one.min(other))));
         }
     }
-    let mut parts = BTreeMap::<_, Set<'_>>::new();
+    let mut parts = BTreeMap::<_, CandidateSet<'_>>::new();
     for candidate in set {
         parts.entry(root(&parents, first_key(candidate))).or_default().push(candidate);
     }
@@ -150,7 +150,7 @@ struct Chooser<'a> {
 
 impl<'a> Chooser<'a> {
     /// Drops the candidates that pay more than their account could hold if all others settled.
-    fn fundable(&self, mut set: Set<'a>) -> Set<'a> {
+    fn fundable(&self, mut set: CandidateSet<'a>) -> CandidateSet<'a> {
         loop {
             let (before, mut incoming) = (set.len(), BTreeMap::<Account, u128>::new());
             let units = |leg: &Leg| leg.quantity.minor_units().unsigned_abs();
@@ -167,12 +167,12 @@ impl<'a> Chooser<'a> {
 
     /// Chooses the sets of one component. If the much heavier candidates can all settle on their own, also returns the
     /// lighter candidates, which are then weighted separately.
-    fn choose_heaviest(&mut self, part: Set<'a>) -> (Vec<Set<'a>>, Set<'a>) {
+    fn choose_heaviest(&mut self, part: CandidateSet<'a>) -> (Vec<CandidateSet<'a>>, CandidateSet<'a>) {
         self.weights = Weights::among(&part, &self.rules.units, self.window.now);
         let heaviest = part.iter().map(|it| self.weights.of(it)).max().unwrap_or_default();
-        let (heavy, light): (Set<'a>, Set<'a>) =
-            part.iter().partition(|it| self.weights.of(it) > heaviest / TIER_RATIO);
-        let is_covered = |need: &Need| need.quantity.unsigned_abs() <= self.funds(&need.account)[0];
+        let (heavy, light): (CandidateSet<'a>, CandidateSet<'a>) =
+            part.iter().partition(|it| self.weights.of(it) > heaviest / WEIGHT_TIER_RATIO);
+        let is_covered = |need: &FundingNeed| need.quantity.unsigned_abs() <= self.funds(&need.account)[0];
         if !light.is_empty() && net_debits(heavy.iter().copied()).iter().all(is_covered) {
             let sets = self.sets_of(&heavy);
             if sets.iter().map(Vec::len).sum::<usize>() == heavy.len() {
@@ -182,15 +182,15 @@ impl<'a> Chooser<'a> {
         (self.sets_of(&part), Vec::new())
     }
 
-    fn sets_of(&self, part: &[&'a NettingCandidate]) -> Vec<Set<'a>> {
-        let mut sets = self.resolve(part, Savings::Open);
+    fn sets_of(&self, part: &[&'a NettingCandidate]) -> Vec<CandidateSet<'a>> {
+        let mut sets = self.resolve(part, ReservedFunds::Usable);
         sets.retain(|set| self.is_fair(set));
         let mut funds = part.iter().flat_map(|it| &it.legs).map(|leg| self.funds(&(leg.payer, leg.asset)));
         let has_savings = funds.any(|[free, left]| left < free);
-        if sets.is_empty() && has_savings { self.resolve(part, Savings::Protected) } else { sets }
+        if sets.is_empty() && has_savings { self.resolve(part, ReservedFunds::Protected) } else { sets }
     }
 
-    fn resolve(&self, part: &[&'a NettingCandidate], savings: Savings) -> Vec<Set<'a>> {
+    fn resolve(&self, part: &[&'a NettingCandidate], savings: ReservedFunds) -> Vec<CandidateSet<'a>> {
         let gridlock = self.gridlock(part, savings);
         if !has_circle(&gridlock) {
             return Vec::new();
@@ -235,9 +235,10 @@ impl<'a> Chooser<'a> {
             let weight = self.weight_of(part);
             let is_outweighed = |saver: &NettingCandidate| {
                 part.iter().any(|it| it.rank == saver.rank)
-                    || (weight > self.weights.of(saver).into() && has_circle(&self.gridlock(part, Savings::Open)))
+                    || (weight > self.weights.of(saver).into()
+                        && has_circle(&self.gridlock(part, ReservedFunds::Usable)))
             };
-            net_debits(part.iter().copied()).iter().all(|Need { account, quantity }| {
+            net_debits(part.iter().copied()).iter().all(|FundingNeed { account, quantity }| {
                 quantity.unsigned_abs() <= self.funds(account)[1] || self.saver_of(account).is_none_or(is_outweighed)
             })
         })
@@ -245,20 +246,21 @@ impl<'a> Chooser<'a> {
 
     /// Builds the solver's input. Protected reservations are modelled as separate accounts, from which an extra leg of
     /// the reservation holder draws.
-    fn gridlock(&self, set: &[&NettingCandidate], savings: Savings) -> Gridlock {
+    fn gridlock(&self, set: &[&NettingCandidate], savings: ReservedFunds) -> Gridlock {
         let (mut gridlock, mut places) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
         for candidate in set {
             let mut legs = Vec::new();
             for leg in &candidate.legs {
                 let [from, to] = [leg.payer, leg.receiver].map(|party| {
                     *places.entry((party, leg.asset)).or_insert_with_key(|account| {
-                        gridlock.balances.push(self.funds(account)[usize::from(savings == Savings::Protected)]);
+                        gridlock.balances.push(self.funds(account)[usize::from(savings == ReservedFunds::Protected)]);
                         gridlock.balances.len() - 1
                     })
                 });
                 legs.push(Movement { from, to, amount: leg.quantity.minor_units().unsigned_abs() });
                 let account = (leg.payer, leg.asset);
-                if savings == Savings::Protected && self.saver_of(&account).is_some_and(|it| it.rank == candidate.rank)
+                if savings == ReservedFunds::Protected
+                    && self.saver_of(&account).is_some_and(|it| it.rank == candidate.rank)
                 {
                     let [free, left] = self.funds(&account);
                     legs.push(Movement { from: gridlock.balances.len(), to: from, amount: free - left });

@@ -12,7 +12,7 @@ use crate::instructions::matching::{is_currency, security_and_cash};
 const DAY_SECONDS: u64 = 86_400;
 const AGE_DAYS_MAX: u64 = 30;
 /// The lowest priority. Each step above it doubles the weight.
-const LAST_PRIORITY: u8 = 9;
+const LOWEST_PRIORITY: u8 = 9;
 /// The solver's weight of the heaviest candidate is below 2 to this power, so that it is exact as a float.
 const WEIGHT_BITS: f64 = 52.0;
 
@@ -66,7 +66,7 @@ impl<'a> Weights<'a> {
         };
         let waited = self.now.unix_millis().saturating_sub(candidate.since.unix_millis()) / 1_000;
         let age = DAY_SECONDS + waited.min(AGE_DAYS_MAX * DAY_SECONDS);
-        value * (age << LAST_PRIORITY.saturating_sub(candidate.rank.0)).to_f64().unwrap_or_default()
+        value * (age << LOWEST_PRIORITY.saturating_sub(candidate.rank.0)).to_f64().unwrap_or_default()
     }
 
     fn nominal(&self, leg: &Leg) -> f64 {

@@ -14,26 +14,26 @@ use super::{LAST_RANK, Queues, Rank};
 use crate::instructions::funds::Account;
 
 /// The maximum number of settlements in one netting window, which is enough for four transactions.
-const WINDOW_MAX: usize = 1_024;
+const WINDOW_SETTLEMENTS_MAX: usize = 1_024;
 /// The maximum number of changes that seed one window. The rest seed the next window.
 const SEEDS_MAX: usize = 256;
 /// The number of settlements that a window takes from the front of an account's queue. It takes as many again from a
 /// rotating cursor.
-const FOLLOWED_MAX: usize = 16;
+const QUEUE_SAMPLE_MAX: usize = 16;
 /// Netting runs before gross settlement if at least this many settlements were enqueued since the last plan.
-const TOGETHER_MIN: usize = 16;
+const BATCH_ARRIVALS_MIN: usize = 16;
 /// The minimum number of unfunded settlements for new funds to pause gross settlement. With fewer, gross settlement
 /// cannot take the funds that a cycle needs.
-const COMPETING_MIN: usize = 3;
+const COMPETING_SETTLEMENTS_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum GrossTurn {
+enum GrossSettlementState {
     #[default]
-    Open,
+    Running,
     /// Gross settlement is paused until netting has run.
-    Held,
+    Paused,
     /// Gross settlement must be planned once before it can be paused again.
-    Owed,
+    JustResumed,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ pub(super) struct NettingSeeds {
     pub(super) arrivals: usize,
     /// Whether funds have been read since the last plan.
     pub(super) has_read: bool,
-    turn: GrossTurn,
+    turn: GrossSettlementState,
     /// When new funds last arrived during the current pause of gross settlement.
     funded_at: Option<Instant>,
     /// Until this time, new funds do not pause gross settlement.
@@ -57,7 +57,7 @@ pub(super) struct NettingSeeds {
 
 impl NettingSeeds {
     pub(super) fn holds_gross(&self) -> bool {
-        self.turn == GrossTurn::Held
+        self.turn == GrossSettlementState::Paused
     }
 
     /// Whether the scheduler may have balance reads to start, although gross settlement is paused.
@@ -67,12 +67,12 @@ impl NettingSeeds {
 
     /// Updates the pause state at the start of a plan, and returns whether gross settlement may be planned now.
     pub(super) fn begin_plan(&mut self) -> bool {
-        let is_batch = std::mem::take(&mut self.arrivals) >= TOGETHER_MIN;
+        let is_batch = std::mem::take(&mut self.arrivals) >= BATCH_ARRIVALS_MIN;
         self.has_read = false;
         self.turn = match self.turn {
-            GrossTurn::Held => GrossTurn::Held,
-            GrossTurn::Open if is_batch => GrossTurn::Held,
-            GrossTurn::Open | GrossTurn::Owed => GrossTurn::Open,
+            GrossSettlementState::Paused => GrossSettlementState::Paused,
+            GrossSettlementState::Running if is_batch => GrossSettlementState::Paused,
+            GrossSettlementState::Running | GrossSettlementState::JustResumed => GrossSettlementState::Running,
         };
         !self.holds_gross()
     }
@@ -84,14 +84,14 @@ impl Queues {
     }
 
     pub(in crate::instructions) fn hold_gross(&mut self) {
-        if self.seeds.turn == GrossTurn::Open {
-            self.seeds.turn = GrossTurn::Held;
+        if self.seeds.turn == GrossSettlementState::Running {
+            self.seeds.turn = GrossSettlementState::Paused;
         }
     }
 
     pub(in crate::instructions) fn release_gross(&mut self) {
         if self.holds_gross() {
-            (self.seeds.turn, self.seeds.funded_at) = (GrossTurn::Owed, None);
+            (self.seeds.turn, self.seeds.funded_at) = (GrossSettlementState::JustResumed, None);
         }
     }
 
@@ -99,7 +99,10 @@ impl Queues {
     /// follow.
     pub(in crate::instructions) fn note_funding(&mut self, account: &Account) {
         let (now, unfunded) = (Instant::now(), self.waiting.len() - self.unexamined.len());
-        if unfunded >= COMPETING_MIN && self.queue(account).is_some() && self.seeds.funding_ignored_until <= Some(now) {
+        if unfunded >= COMPETING_SETTLEMENTS_MIN
+            && self.queue(account).is_some()
+            && self.seeds.funding_ignored_until <= Some(now)
+        {
             self.hold_gross();
             self.seeds.funded_at = self.holds_gross().then_some(now);
         }
@@ -133,7 +136,7 @@ impl Queues {
 
     /// Whether the funds have been read for the newly enqueued settlements, up to one window of them.
     pub(in crate::instructions) fn are_arrivals_examined(&self) -> bool {
-        self.unexamined.iter().take(WINDOW_MAX).all(|rank| self.is_examined(*rank))
+        self.unexamined.iter().take(WINDOW_SETTLEMENTS_MAX).all(|rank| self.is_examined(*rank))
     }
 
     /// Returns an account's reservation holder, and the amount left for other settlements.
@@ -147,20 +150,20 @@ impl Queues {
     pub(in crate::instructions) fn window(&self, proceeds: impl Fn(Rank) -> Vec<Account>) -> QueueWindow {
         let (seeds, is_held) = (&self.seeds, self.holds_gross());
         let is_wanted = |rank: &Rank| if is_held { self.is_examined(*rank) } else { self.is_lacking(*rank) };
-        if self.waiting.len() <= WINDOW_MAX {
+        if self.waiting.len() <= WINDOW_SETTLEMENTS_MAX {
             let ranks = self.waiting.keys().copied().filter(is_wanted).collect();
             return QueueWindow { ranks, seeds: usize::MAX, cursor: seeds.cursor };
         }
-        let arrivals = self.unexamined.iter().take(if is_held { WINDOW_MAX } else { 0 });
+        let arrivals = self.unexamined.iter().take(if is_held { WINDOW_SETTLEMENTS_MAX } else { 0 });
         let newest = seeds.lacking.iter().rev().take(SEEDS_MAX).map(|(_, rank)| rank);
         let mut next: VecDeque<Rank> = newest.chain(arrivals).copied().collect();
         let mut accounts: Vec<Account> = seeds.funded.iter().take(SEEDS_MAX).copied().collect();
         let (mut ranks, mut followed, mut cursor) = (BTreeSet::new(), BTreeSet::new(), None);
-        while ranks.len() < WINDOW_MAX {
+        while ranks.len() < WINDOW_SETTLEMENTS_MAX {
             for queue in accounts.drain(..).filter(|it| followed.insert(*it)).filter_map(|it| self.queue(&it)) {
-                let moving = queue.by_rank.range(seeds.cursor..).take(FOLLOWED_MAX);
-                cursor = cursor.max(moving.clone().nth(FOLLOWED_MAX - 1).copied());
-                next.extend(queue.by_rank.iter().take(FOLLOWED_MAX).chain(moving));
+                let moving = queue.by_rank.range(seeds.cursor..).take(QUEUE_SAMPLE_MAX);
+                cursor = cursor.max(moving.clone().nth(QUEUE_SAMPLE_MAX - 1).copied());
+                next.extend(queue.by_rank.iter().take(QUEUE_SAMPLE_MAX).chain(moving));
             }
             let Some(rank) = next.pop_front() else { break };
             if is_wanted(&rank) && ranks.insert(rank) {

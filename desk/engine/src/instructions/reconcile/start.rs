@@ -5,17 +5,17 @@ use futures::{StreamExt, TryStreamExt, stream};
 use proto::Problem;
 
 use super::Reconciler;
-use crate::instructions::entry::{DESK, KeptState, QueuedInstruction};
+use crate::instructions::entry::{DESK_ACTOR, QueuedInstruction, QueuedState};
 use crate::instructions::hold::HoldReason;
 use crate::instructions::matching::SideId;
 use crate::instructions::store::{RestoreKind, StoreScan};
-use crate::instructions::sums::{Summand, Sums};
+use crate::instructions::sums::{InstructionTotals, TotalsContribution};
 use crate::model::control::HoldLevel;
 
 /// The number of entries per read from the store.
 const PAGE_ENTRIES: usize = 4_096;
 /// The maximum number of entries that are looked up concurrently.
-const LOOKUPS_MAX: usize = 64;
+const CONCURRENT_LOOKUPS_MAX: usize = 64;
 
 impl Reconciler {
     /// Loads the book. Call it when the outbox is finished and the journal is current. It can be called again after a failure.
@@ -23,20 +23,22 @@ impl Reconciler {
         let position = self.journal.last_position().await?;
         let mut entries = self.scan_unsettled(StoreScan::Open).await?;
         if self.doubt == Some(RestoreKind::NewJournal) {
-            entries.extend(self.scan_unsettled(StoreScan::Ended(KeptState::Settled)).await?);
+            entries.extend(self.scan_unsettled(StoreScan::Ended(QueuedState::Settled)).await?);
         }
         let found = stream::iter(entries).map(|entry| async {
             let recorded = self.on_record(&entry).await?;
             let chains = if self.is_blocked(&entry) { None } else { Some(self.chains_of(&entry).await?) };
             Ok((recorded, chains, entry))
         });
-        let found: Vec<_> = found.buffered(LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
+        let found: Vec<_> =
+            found.buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await.map_err(|problem: Problem| problem)?;
         if !found.is_empty() {
             // A failure can be ignored, because the scheduler retries.
             drop(self.calendar.refresh().await);
         }
         let since = self.calendar.zone().start_of(self.calendar.today());
-        let sums = self.state.store.fold_ended(since, Sums::default(), Sums::add_ended).await?;
+        let sums =
+            self.state.store.fold_ended(since, InstructionTotals::default(), InstructionTotals::add_ended).await?;
         let cancellations = self.state.store.pending_cancellations().await?;
         let level_of = |name: &str| {
             self.token_levels.get().and_then(|levels| levels.get(name).copied()).unwrap_or(HoldLevel::Administrator)
@@ -54,13 +56,13 @@ impl Reconciler {
             for ((used, offered), chains, mut entry) in found {
                 let number = entry.number;
                 if entry.end.as_ref().is_some_and(|(_, time)| *time >= since) {
-                    book.sums.add(&Summand::of(&entry, entry.state), -1);
+                    book.sums.add(&TotalsContribution::of(&entry, entry.state), -1);
                 }
                 let was_settled = entry.end.take().is_some();
                 // Offers are matched again as they are read from the journal.
                 entry.partner.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
                 entry.is_offered &= offered.is_some();
-                entry.state = if was_settled { KeptState::OnHold } else { entry.state };
+                entry.state = if was_settled { QueuedState::OnHold } else { entry.state };
                 entry.upgrade(level_of, book.now);
                 entry.controls.exception.take_if(|_| was_settled);
                 if entry.is_pending() {
@@ -69,7 +71,7 @@ impl Reconciler {
                 book.insert(entry);
                 chains.iter().for_each(|chains| book.merge_controls(number, chains));
                 if was_settled {
-                    book.edit(number, DESK, "found that the ledger no longer has its settlement", |_entry| {});
+                    book.edit(number, DESK_ACTOR, "found that the ledger no longer has its settlement", |_entry| {});
                 }
                 records.push((number, used, offered));
             }

@@ -14,7 +14,7 @@ use crate::model::calendar::SettlementDate;
 
 /// The maximum length of a trade's reference. The rest of the ledger's limit is reserved for an offer's suffix.
 pub(crate) const TRADE_REFERENCE_BYTES_MAX: usize = 88;
-const MARK: &str = " (offer ";
+const OFFER_SEPARATOR: &str = " (offer ";
 
 /// The parsed parts of an offer's reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,11 +36,11 @@ impl<'a> OfferReference<'a> {
     pub(crate) fn text(&self) -> String {
         let date = self.date.map(|date| format!(", {date}")).unwrap_or_default();
         let common = self.common.map(|link| format!(", #{link:016x}")).unwrap_or_default();
-        format!("{}{MARK}{}{date}{common})", self.own, self.number)
+        format!("{}{OFFER_SEPARATOR}{}{date}{common})", self.own, self.number)
     }
 
     pub(crate) fn read(text: &'a str) -> Option<Self> {
-        let (own, rest) = text.strip_suffix(')')?.rsplit_once(MARK)?;
+        let (own, rest) = text.strip_suffix(')')?.rsplit_once(OFFER_SEPARATOR)?;
         let parts = || rest.split(", ");
         let common = parts().find_map(|part| u64::from_str_radix(part.strip_prefix('#')?, 16).ok());
         let date = parts().find_map(|part| part.parse().ok());

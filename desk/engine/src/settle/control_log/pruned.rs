@@ -16,10 +16,10 @@ use crate::model::marker::marker_reference;
 /// The maximum number of consecutive pruned markers that a search on the ledger can skip.
 const PRUNED_RUN_MAX: u64 = 64;
 /// Bounds the search for a marker's number. A hold every second would take twelve days to reach it.
-const NUMBER_MAX: u64 = 1 << 20;
+const MARKER_NUMBER_MAX: u64 = 1 << 20;
 /// The maximum number of unsuccessful searches cached per party. The cache helps because an instruction is read several
 /// times in quick succession.
-const MISSES_MAX: usize = 4_096;
+const CACHED_MISSES_MAX: usize = 4_096;
 
 /// The index and cache for searching one party's markers.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl ControlLog {
                 return Ok(Some(number));
             }
             let mut misses = misses();
-            if misses.len() >= MISSES_MAX {
+            if misses.len() >= CACHED_MISSES_MAX {
                 misses.clear();
             }
             misses.insert((subject, missing, gaps_end));
@@ -84,7 +84,7 @@ impl ControlLog {
         while let Some(name) = self.journal.markers().nth(&party, index.read) {
             let record = self.journal.of_reference(party, &marker_reference(&name)).await?;
             if let Some(subject) = record.and_then(|record| content_of(&key, &record)).map(|it| it.subject) {
-                let number = (0..NUMBER_MAX).find(|number| key.name(&subject, *number) == name);
+                let number = (0..MARKER_NUMBER_MAX).find(|number| key.name(&subject, *number) == name);
                 index.numbers.extend(number.map(|number| (subject, number)));
             }
             index.read += 1;

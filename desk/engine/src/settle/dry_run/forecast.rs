@@ -8,23 +8,23 @@ use client::strategy::Unsettled;
 use ledger::{AssetType, EventKind, Leg, Party, Quantity, SettlementReference, TermsId};
 use proto::{Problem, ProblemKind};
 
-use super::{DryRequest, DryRunView, DryRuns, LedgerFindings};
+use super::{DryRunRequest, DryRunView, DryRuns, LedgerFindings};
 use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
-use crate::settle::ordering::Subject;
+use crate::settle::ordering::OrderingKey;
 use crate::settle::proposals::{expect_open, has_ended_by, nothing_locked};
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
 use crate::settle::swap::DeskSwap;
 
 /// The maximum number of references and proposals in a forecast. Each takes a few hundred bytes.
 const ENTRIES_MAX: usize = 200_000;
-const NEEDS_EARLIER_FUNDS: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
+const EARLIER_FUNDS_WARNING: &str = "this instruction needs funds from earlier instructions in the request, which run concurrently: send it after \
      they have settled";
 
 #[derive(Debug, Default)]
 pub(super) struct Forecast {
     /// The references used so far, each with the index and commitment of its instruction.
-    references: BTreeMap<Subject, (usize, Commitment)>,
+    references: BTreeMap<OrderingKey, (usize, Commitment)>,
     swaps: BTreeMap<TermsId, ForecastSwap>,
     /// Each party's free balances, read from the ledger when the party first had to pay.
     held: BTreeMap<Party, BTreeMap<AssetType, i128>>,
@@ -57,7 +57,7 @@ impl Forecast {
     /// Applies an instruction to the forecast and returns its preview. Changes nothing if the instruction would fail.
     pub(super) async fn add(
         &mut self,
-        request: &DryRequest,
+        request: &DryRunRequest,
         index: usize,
         findings: LedgerFindings,
     ) -> Result<DryRunView, EngineError> {
@@ -83,7 +83,7 @@ impl Forecast {
                 if let Commitment::Swap(swap) = &commitment {
                     self.references.extend(subjects_of(swap).map(|subject| (subject, (index, commitment.clone()))));
                 }
-                self.references.insert(Subject::reference(&party, reference.as_str()), (index, commitment));
+                self.references.insert(OrderingKey::reference(&party, reference.as_str()), (index, commitment));
                 Ok(view)
             }
             DeskOperation::Cancel(kind, name) => {
@@ -119,7 +119,7 @@ impl Forecast {
         if let Commitment::Swap(swap) = commitment {
             return self.repeated_swap(swap);
         }
-        let Some((index, earlier)) = self.references.get(&Subject::reference(party, reference.as_str())) else {
+        let Some((index, earlier)) = self.references.get(&OrderingKey::reference(party, reference.as_str())) else {
             return Ok(None);
         };
         let is_same = match (earlier, commitment) {
@@ -199,7 +199,7 @@ impl Forecast {
         match name {
             ProposalName::Terms(terms) => Some(*terms),
             ProposalName::Reference(party, reference) => {
-                terms_of(&self.references.get(&Subject::reference(party, reference.as_str()))?.1)
+                terms_of(&self.references.get(&OrderingKey::reference(party, reference.as_str()))?.1)
             }
         }
     }
@@ -247,12 +247,10 @@ impl Forecast {
         let terms = step.swap.as_ref().map(|(terms, _)| *terms);
         self.swaps.extend(step.swap);
         let view = view(reference, terms, format!("{name} would {}: {legs}", step.verb), false);
-        Ok(
-            DryRunView {
-                warnings: Vec::from_iter(needs_earlier_funds.then(|| NEEDS_EARLIER_FUNDS.to_owned())),
-                ..view
-            },
-        )
+        Ok(DryRunView {
+            warnings: Vec::from_iter(needs_earlier_funds.then(|| EARLIER_FUNDS_WARNING.to_owned())),
+            ..view
+        })
     }
 
     /// Checks that the payers have sufficient funds. Returns whether any payer depends on funds received earlier in the
@@ -347,8 +345,8 @@ fn terms_of(commitment: &Commitment) -> Option<TermsId> {
     }
 }
 
-fn subjects_of(swap: &DeskSwap) -> impl Iterator<Item = Subject> {
-    swap.references.iter().map(|(party, reference)| Subject::reference(party, reference.as_str()))
+fn subjects_of(swap: &DeskSwap) -> impl Iterator<Item = OrderingKey> {
+    swap.references.iter().map(|(party, reference)| OrderingKey::reference(party, reference.as_str()))
 }
 
 fn taken(index: usize) -> EngineError {

@@ -10,19 +10,19 @@ use crate::base::error::{APPROVAL_RESOURCE, EngineError};
 use crate::model::caller::Caller;
 use crate::model::control::HoldLevel;
 use crate::model::instruction::Instruction;
-use crate::model::request::KeptRequest;
-use crate::model::visibility::Sight;
+use crate::model::request::QueuedRequest;
+use crate::model::visibility::Visibility;
 use crate::settle::daily_totals::Delivery;
 
 #[derive(Debug)]
-pub(super) struct Unapproved {
+pub(super) struct UnapprovedCaller {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) gate: Arc<SettlementGate>,
     /// The references under which deliveries are added to the daily totals.
     pub(super) references: Vec<(Party, NoteId)>,
 }
 
-impl Caller for Unapproved {
+impl Caller for UnapprovedCaller {
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem> {
         self.caller.record_start(index, instruction)
     }
@@ -31,7 +31,7 @@ impl Caller for Unapproved {
         self.caller.record_change(what, to)
     }
 
-    fn record_refusal(&self, request: &KeptRequest, error: &EngineError) {
+    fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
         self.caller.record_refusal(request, error);
     }
 
@@ -51,7 +51,7 @@ impl Caller for Unapproved {
         self.caller.may_act_for(party)
     }
 
-    fn sight(&self) -> Sight {
+    fn sight(&self) -> Visibility {
         self.caller.sight()
     }
 

@@ -14,8 +14,8 @@ use utoipa::ToSchema;
 use super::ExternalSigning;
 use crate::base::error::{EngineError, parsed};
 
-const FIELD: &str = "policy_signatures";
-const SIGNATURE_FORMS: &str = "must be 64 bytes in hexadecimal, or for a P-256 key also DER in hexadecimal";
+const POLICY_SIGNATURES_FIELD: &str = "policy_signatures";
+const SIGNATURE_FORMAT_HINT: &str = "must be 64 bytes in hexadecimal, or for a P-256 key also DER in hexadecimal";
 
 /// A signature by one key of a signing policy.
 #[derive(Debug, Clone, Deserialize, ToSchema)]
@@ -60,8 +60,9 @@ impl ExternalSigning {
         let bytes = hex::decode(text.trim()).unwrap_or_default();
         let mut rest = bytes.as_slice();
         let content = UnsignedPass::deserialize(&mut rest).ok();
-        let malformed =
-            || Problem::bad_request("pass", format!("must be `content` and a signature, which {SIGNATURE_FORMS}"));
+        let malformed = || {
+            Problem::bad_request("pass", format!("must be `content` and a signature, which {SIGNATURE_FORMAT_HINT}"))
+        };
         let (content, signature) = content.zip(decode_signature(&key, rest)).ok_or_else(malformed)?;
         let no_policy = || Problem::bad_request("key", "must be omitted, because the party has no signing policy");
         let state = self.policy_of(&content.party).await?.ok_or_else(no_policy)?;
@@ -77,7 +78,7 @@ impl ExternalSigning {
         let mut signers = prepared.required_signers().to_vec();
         let mut quorums = BTreeMap::<Party, (PolicyId, KeySignatures)>::new();
         for (index, given) in signatures.iter().enumerate() {
-            let field = |name: &str| format!("{FIELD}[{index}].{name}");
+            let field = |name: &str| format!("{POLICY_SIGNATURES_FIELD}[{index}].{name}");
             let party = match (&given.party, signers.as_slice()) {
                 (Some(name), _) => self.decimals.names().party(&field("party"), name)?,
                 (None, [only]) => *only,
@@ -92,7 +93,7 @@ impl ExternalSigning {
             })?;
             let key: PublicKey = parsed(&field("key"), &given.key)?;
             let signature = hex::decode(given.signature.trim()).ok().and_then(|bytes| decode_signature(&key, &bytes));
-            let signature = signature.ok_or_else(|| Problem::bad_request(field("signature"), SIGNATURE_FORMS))?;
+            let signature = signature.ok_or_else(|| Problem::bad_request(field("signature"), SIGNATURE_FORMAT_HINT))?;
             let (_, quorum) = quorums.entry(party).or_insert((id, KeySignatures::new()));
             if quorum.insert(key, signature).is_some() || quorum.len() > ledger::policy::KEYS_MAX {
                 return Err(
@@ -110,7 +111,7 @@ impl ExternalSigning {
                     Authorization::Policy { id, signatures }.check(state.as_ref().map(|it| (&it.id, &it.policy)));
                 let name = self.decimals.names().book().party_text(&party);
                 checked.map_err(|fault| {
-                    Problem::bad_request(FIELD, format!("do not authorise {name}, because {fault}"))
+                    Problem::bad_request(POLICY_SIGNATURES_FIELD, format!("do not authorise {name}, because {fault}"))
                 })?;
             }
         }

@@ -13,7 +13,7 @@ use crate::workbook::too_large;
 
 /// The following limits bound the memory used by styles and the time to look up a style.
 const NAME_BYTES_MAX: usize = 256;
-const PLACES_MAX: usize = 64;
+const PLACEHOLDERS_MAX: usize = 64;
 const PARENTS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -113,15 +113,18 @@ impl DataStyle {
 
     fn take_number(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
         /// More digits than a spreadsheet stores, so that embedded text always falls between two placeholders.
-        const WHOLE_PLACES: usize = 20;
-        let count =
-            |name| number.number(name).map(|it| it.map(|it| usize::try_from(it).unwrap_or(PLACES_MAX).min(PLACES_MAX)));
+        const INTEGER_PLACEHOLDERS: usize = 20;
+        let count = |name| {
+            number
+                .number(name)
+                .map(|it| it.map(|it| usize::try_from(it).unwrap_or(PLACEHOLDERS_MAX).min(PLACEHOLDERS_MAX)))
+        };
         let zeros = count("min-integer-digits")?.unwrap_or(0);
         match count("decimal-places")?.or((zeros > 1).then_some(0)) {
             None => self.code += "General",
             Some(decimals) => {
                 self.code += if number.is_set("grouping") { "#," } else { "" };
-                let places = format!("{:#>WHOLE_PLACES$}", "0".repeat(zeros));
+                let places = format!("{:#>INTEGER_PLACEHOLDERS$}", "0".repeat(zeros));
                 self.places = (self.code.len()..self.code.len() + places.len()).rev().collect();
                 self.code += &places;
                 match number.get("decimal-replacement").filter(|text| !text.trim().is_empty()) {

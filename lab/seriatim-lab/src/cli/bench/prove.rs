@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::html::{PROVE_COLUMNS, prove_cells, prove_memory_growth, prove_page};
-use crate::micro::{Case, ProveOptions};
+use crate::micro::{ProveCase, ProveOptions};
 use crate::prove::{ProveReport, ProveWorkload};
 use anyhow::Context as _;
 use clap::ValueEnum;
@@ -126,9 +126,9 @@ fn recorded(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     std::iter::from_fn(|| evidence.next_bytes().transpose()).collect()
 }
 
-fn cases(arguments: &ProveArguments) -> Vec<Case> {
+fn cases(arguments: &ProveArguments) -> Vec<ProveCase> {
     let ProveArguments { size, contention, depth, workload, .. } = arguments;
-    let case = |workload, contention: u8, depth: u16, size: u32| Case {
+    let case = |workload, contention: u8, depth: u16, size: u32| ProveCase {
         workload,
         contention_percent: usize::from(contention),
         depth: usize::from(depth),

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::html::{SCALE_COLUMNS, scale_cells, scale_page};
-use crate::scale::{Point, ScaleReport, Sweep, rate, steps};
-use ::bench::load::{Arrivals, Load};
+use crate::scale::{ScaleReport, Sweep, SweepPoint, rate, steps};
+use ::bench::load::{Arrivals, LoadOptions};
 use ::bench::schedule::Schedule;
-use ::bench::trade::{Steps, TradeOptions};
+use ::bench::trade::{SettlementSteps, TradeOptions};
 use anyhow::Context as _;
 use clap::value_parser;
 
@@ -95,7 +95,7 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
 
 impl ScaleArguments {
     /// The load of a run. The rate of an open loop depends on the capacity that the closed loop found.
-    fn load(&self, sweep: Sweep, scale: &ScaleReport) -> anyhow::Result<Load> {
+    fn load(&self, sweep: Sweep, scale: &ScaleReport) -> anyhow::Result<LoadOptions> {
         let duration = Duration::from_secs(self.duration);
         let (arrivals, pairs) = match sweep {
             Sweep::Capacity | Sweep::Nodes | Sweep::Validators => (Arrivals::ClosedLoop, self.in_flight),
@@ -107,12 +107,12 @@ impl ScaleArguments {
                 (Arrivals::OpenLoop(schedule), pairs_for(rate, self.settlements_per_tx))
             }
         };
-        Ok(Load {
+        Ok(LoadOptions {
             arrivals,
             trade: TradeOptions {
                 pairs: usize::try_from(pairs)?,
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
-                steps: Steps::Two,
+                steps: SettlementSteps::Two,
                 hot: false,
                 policies: None,
                 run: fresh_run(),
@@ -127,7 +127,7 @@ impl ScaleArguments {
     }
 }
 
-fn show(point: &Point) {
+fn show(point: &SweepPoint) {
     println!("{}", table_row(&scale_cells(point)));
     for problem in &point.report.problems {
         println!("  PROBLEM  {problem}");

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use crate::html::{row_cells, strategies_page};
 use crate::strategies::calibrated::{CalibratedPart, run_command, run_part};
-use crate::strategies::native::{self, LATENCY_RUNS, Native, NativeOptions};
+use crate::strategies::native::{self, LATENCY_RUNS, NativeBenchmark, NativeOptions};
 use crate::strategies::participants::ScenarioFault;
 use crate::strategies::report::StrategiesReport;
-use crate::strategies::testbed::{COUNTERPARTY_NETS_AT, Testbed};
+use crate::strategies::testbed::{COUNTERPARTY_NETTING_THRESHOLD, Testbed};
 use ::bench::audit::{ExpectedState, audit};
 use anyhow::{Context as _, bail};
 use clap::value_parser;
@@ -24,7 +24,7 @@ use seriatim::cli::{fresh_run, parsers, progress};
 
 /// The values of the cost model's `processors` setting with which commands are measured. The command rate must not
 /// depend on this setting.
-const COMMAND_PROCESSORS: [usize; 3] = [1, 4, 10];
+const COMMAND_PROCESSOR_COUNTS: [usize; 3] = [1, 4, 10];
 /// The deadline of the load's calls. It is long because queueing is part of the measurement, and a slowed-down cost
 /// model lengthens every call.
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -181,7 +181,7 @@ impl StrategiesArguments {
         self.audit(&mut audits, &cluster, &mut report, 0).await?;
         cluster.stop().await?;
         if parts.contains(&CalibratedPart::Command) {
-            for processors in COMMAND_PROCESSORS.into_iter().filter(|processors| *processors != 10) {
+            for processors in COMMAND_PROCESSOR_COUNTS.into_iter().filter(|processors| *processors != 10) {
                 eprintln!("command lane, with a model of {processors} processors");
                 let runs_before = report.runs.len();
                 let cluster = self.start(Some(processors)).await?;
@@ -209,17 +209,20 @@ impl StrategiesArguments {
         };
         let mut audits = AuditSummary::default();
         let mut report = StrategiesReport::new("native");
-        let mut native = Native::new(&options, &RunPrinter, &mut report);
+        let mut native = NativeBenchmark::new(&options, &RunPrinter, &mut report);
         if options.sweep {
             self.on_new_cluster(&mut audits, &mut native, async |native, testbed| native.sweep(testbed).await).await?;
         }
         for strategy in &options.strategies {
-            let run = async |native: &mut Native<'_>, testbed: &Testbed| native.strategy(testbed, strategy).await;
+            let run =
+                async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| native.strategy(testbed, strategy).await;
             self.on_new_cluster(&mut audits, &mut native, run).await?;
         }
         for mut best in native.best() {
             for _ in 0..LATENCY_RUNS {
-                let run = async |native: &mut Native<'_>, testbed: &Testbed| native.latency(testbed, &mut best).await;
+                let run = async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| {
+                    native.latency(testbed, &mut best).await
+                };
                 self.on_new_cluster(&mut audits, &mut native, run).await?;
             }
             native.report_latency(&best);
@@ -231,8 +234,8 @@ impl StrategiesArguments {
     async fn on_new_cluster<'a>(
         &self,
         audits: &mut AuditSummary,
-        native: &mut Native<'a>,
-        run: impl AsyncFnOnce(&mut Native<'a>, &Testbed) -> Result<(), ScenarioFault>,
+        native: &mut NativeBenchmark<'a>,
+        run: impl AsyncFnOnce(&mut NativeBenchmark<'a>, &Testbed) -> Result<(), ScenarioFault>,
     ) -> anyhow::Result<()> {
         let first = native.report().runs.len();
         let cluster = self.start(None).await?;
@@ -275,7 +278,7 @@ impl StrategiesArguments {
             model: model.slowed_down(self.slowdown),
             slowdown: self.slowdown,
             in_steps: processors.is_some(),
-            counterparty_nets_at: if processors.is_some() { usize::MAX } else { COUNTERPARTY_NETS_AT },
+            counterparty_nets_at: if processors.is_some() { usize::MAX } else { COUNTERPARTY_NETTING_THRESHOLD },
             outbox,
             run: fresh_run(),
         })

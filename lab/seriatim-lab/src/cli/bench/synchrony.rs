@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::strategies::report::StrategiesReport;
-use crate::strategies::testbed::{COUNTERPARTY_NETS_AT, Testbed};
+use crate::strategies::testbed::{COUNTERPARTY_NETTING_THRESHOLD, Testbed};
 use crate::synchrony;
 use clap::value_parser;
 use client::Client;
@@ -17,14 +17,14 @@ use super::strategies::{AuditSummary, finish};
 use seriatim::cli::{fresh_run, parsers};
 
 /// The thread counts per node that the thread scaling benchmark measures.
-const THREADS: [usize; 4] = [1, 2, 4, 8];
+const THREAD_COUNTS: [usize; 4] = [1, 2, 4, 8];
 /// The validator process counts that the validator scaling benchmark measures.
-const VALIDATORS: [usize; 3] = [1, 2, 4];
+const VALIDATOR_COUNTS: [usize; 3] = [1, 2, 4];
 /// The validator counts for the benchmark in which validators mostly wait, as if each had its own core. The next two
 /// constants are the delay per transaction in microseconds, and the minimum scaling efficiency at the largest count.
-const WAITING: [usize; 4] = [1, 2, 4, 8];
-const WAIT_US: u64 = 2_000;
-const WAITING_EFFICIENCY: f64 = 0.8;
+const DELAYED_VALIDATOR_COUNTS: [usize; 4] = [1, 2, 4, 8];
+const VALIDATOR_DELAY_US: u64 = 2_000;
+const DELAYED_EFFICIENCY_MIN: f64 = 0.8;
 
 const EXAMPLES: &str = "\
 The benchmarks are: throughput against batch size; scaling over threads and validator processes; latency of one \
@@ -92,7 +92,7 @@ pub(super) async fn run(arguments: SynchronyArguments) -> anyhow::Result<ExitCod
 
 /// The processes of a cluster besides its nodes, and special settings.
 #[derive(Debug, Default)]
-struct Shape {
+struct ClusterShape {
     validators: usize,
     provers: usize,
     /// Threads per node.
@@ -116,23 +116,26 @@ impl SynchronyArguments {
         }
         if self.wants(SynchronyPart::Threads) {
             // without validators, the nodes check transactions themselves
-            let shape = |threads| Shape { threads: Some(threads), ..Shape::default() };
-            self.scaling("threads per node", (&THREADS, &shape), None, &mut audits, report).await?;
+            let shape = |threads| ClusterShape { threads: Some(threads), ..ClusterShape::default() };
+            self.scaling("threads per node", (&THREAD_COUNTS, &shape), None, &mut audits, report).await?;
         }
         if self.wants(SynchronyPart::Validators) {
-            let shape = |validators| Shape { validators, ..Shape::default() };
-            self.scaling("validators", (&VALIDATORS, &shape), None, &mut audits, report).await?;
+            let shape = |validators| ClusterShape { validators, ..ClusterShape::default() };
+            self.scaling("validators", (&VALIDATOR_COUNTS, &shape), None, &mut audits, report).await?;
         }
         if self.wants(SynchronyPart::Waiting) {
-            let shape = |validators| Shape { validators, wait_us: Some(WAIT_US), ..Shape::default() };
-            let wanted = Some(WAITING_EFFICIENCY);
-            self.scaling("waiting validators", (&WAITING, &shape), wanted, &mut audits, report).await?;
+            let shape =
+                |validators| ClusterShape { validators, wait_us: Some(VALIDATOR_DELAY_US), ..ClusterShape::default() };
+            let wanted = Some(DELAYED_EFFICIENCY_MIN);
+            self.scaling("waiting validators", (&DELAYED_VALIDATOR_COUNTS, &shape), wanted, &mut audits, report)
+                .await?;
         }
         Ok(())
     }
 
     async fn on_one_cluster(&self, audits: &mut AuditSummary, report: &mut StrategiesReport) -> anyhow::Result<()> {
-        let (cluster, testbed) = self.start(&Shape { validators: 1, provers: 1, ..Shape::default() }).await?;
+        let (cluster, testbed) =
+            self.start(&ClusterShape { validators: 1, provers: 1, ..ClusterShape::default() }).await?;
         if self.wants(SynchronyPart::Batches) {
             eprintln!("Batches of 10 to 10,000");
             synchrony::by_batch_size(&testbed, report).await?;
@@ -154,7 +157,7 @@ impl SynchronyArguments {
     async fn scaling(
         &self,
         what: &str,
-        (counts, shape): (&[usize], &dyn Fn(usize) -> Shape),
+        (counts, shape): (&[usize], &dyn Fn(usize) -> ClusterShape),
         wanted: Option<f64>,
         audits: &mut AuditSummary,
         report: &mut StrategiesReport,
@@ -170,7 +173,7 @@ impl SynchronyArguments {
     async fn rate(
         &self,
         name: &str,
-        shape: &Shape,
+        shape: &ClusterShape,
         audits: &mut AuditSummary,
         report: &mut StrategiesReport,
     ) -> anyhow::Result<f64> {
@@ -183,9 +186,9 @@ impl SynchronyArguments {
         Ok(rate)
     }
 
-    async fn start(&self, shape: &Shape) -> anyhow::Result<(LocalCluster, Testbed)> {
+    async fn start(&self, shape: &ClusterShape) -> anyhow::Result<(LocalCluster, Testbed)> {
         let (nodes, name) = (usize::from(self.nodes), "bench".to_owned());
-        let Shape { validators, provers, threads, wait_us } = *shape;
+        let ClusterShape { validators, provers, threads, wait_us } = *shape;
         let options =
             LocalOptions { nodes, validators, provers, name, usual_ports: false, directory: None, tls: false };
         let option = |name: &str, value: Option<String>| {
@@ -208,7 +211,7 @@ impl SynchronyArguments {
             model: CostModel::SLOW_LEDGER,
             slowdown: 1,
             in_steps: false,
-            counterparty_nets_at: COUNTERPARTY_NETS_AT,
+            counterparty_nets_at: COUNTERPARTY_NETTING_THRESHOLD,
             outbox: None,
             run: fresh_run(),
         };

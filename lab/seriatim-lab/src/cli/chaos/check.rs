@@ -19,7 +19,7 @@ use super::live::or_all;
 use super::results;
 
 /// The exit code for a violation. Every other failure exits with 1, so none can be mistaken for a violation.
-const VIOLATED: u8 = 3;
+const EXIT_VIOLATION: u8 = 3;
 
 /// Check that a running cluster keeps its guarantees while you inject faults
 ///
@@ -89,7 +89,7 @@ pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
         RunResult::Undecided => written.map(|()| ExitCode::FAILURE),
         RunResult::Violated => {
             written.unwrap_or_else(|error| eprintln!("seriatim: {error:#}"));
-            Ok(ExitCode::from(VIOLATED))
+            Ok(ExitCode::from(EXIT_VIOLATION))
         }
     }
 }

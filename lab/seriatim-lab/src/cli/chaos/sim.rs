@@ -65,7 +65,7 @@ pub(crate) struct SimArguments {
     #[arg(long = "for", value_name = "TIME", value_parser = positive_duration)]
     time: Option<Duration>,
     /// Length of each simulation, in steps. A step is half a simulated second with one or two faults
-    #[arg(long, default_value_t = chaos_tests::STEPS, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = chaos_tests::DEFAULT_STEPS, value_parser = clap::value_parser!(u32).range(1..))]
     steps: u32,
     /// Simulate firms with desks and a wallet, and check their books. Implied if --faults includes a desk fault
     #[arg(long)]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::prove::ProveWorkload;
-use checker::collect::{Line, Testimony};
+use checker::collect::{BatchClaims, TransactionClaims};
 use ledger::digest::UnspentDigest;
 use ledger::signature::SigningKey;
 use ledger::transaction::ReceivedTransaction;
@@ -15,9 +15,9 @@ use ledger::{
 };
 
 /// A SplitMix64 random number generator, so that the workload depends only on the seed.
-struct WorkloadRandom(u64);
+struct WorkloadRng(u64);
 
-impl WorkloadRandom {
+impl WorkloadRng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
@@ -47,7 +47,7 @@ pub(super) struct GeneratedPosition {
 pub(super) type GeneratedTransaction = (Transaction, Vec<GeneratedPosition>, Option<TransactionId>);
 
 pub(super) struct WorkloadGenerator {
-    random: WorkloadRandom,
+    random: WorkloadRng,
     pool: Vec<GeneratedPosition>,
     spent: VecDeque<(GeneratedPosition, TransactionId)>,
     chain: Option<(GeneratedPosition, usize)>,
@@ -77,7 +77,7 @@ impl WorkloadGenerator {
         let issuer = party(9_999);
         let assets = symbols.iter().filter_map(|symbol| Some(AssetType { issuer, symbol: symbol.parse().ok()? }));
         Self {
-            random: WorkloadRandom(7),
+            random: WorkloadRng(7),
             pool: Vec::new(),
             spent: VecDeque::new(),
             chain: None,
@@ -258,7 +258,11 @@ impl WorkloadGenerator {
         same
     }
 
-    pub(super) fn batch(&mut self, size: usize, make: &mut dyn FnMut(&mut Self) -> GeneratedTransaction) -> Testimony {
+    pub(super) fn batch(
+        &mut self,
+        size: usize,
+        make: &mut dyn FnMut(&mut Self) -> GeneratedTransaction,
+    ) -> BatchClaims {
         let log_time = LogTime::from_unix_millis(1_000 + self.batch);
         let mut lines = Vec::with_capacity(size);
         for _ in 0..size {
@@ -285,7 +289,13 @@ impl WorkloadGenerator {
             };
             self.log.append(record.leaf());
             self.next = self.next.plus(1);
-            lines.push(Line { record, received, responded: Some(self.next), created_at, chosen: Vec::new() });
+            lines.push(TransactionClaims {
+                record,
+                received,
+                responded: Some(self.next),
+                created_at,
+                chosen: Vec::new(),
+            });
         }
         self.batch += 1;
         let head = Head {
@@ -298,7 +308,7 @@ impl WorkloadGenerator {
             log_time,
             epoch: 0,
         };
-        Testimony { head, lines, groups: Vec::new(), change: None }
+        BatchClaims { head, lines, groups: Vec::new(), change: None }
     }
 
     fn commit(&mut self, received: &ReceivedTransaction, inputs: &[GeneratedPosition]) {

@@ -14,7 +14,7 @@ use super::{SolverTotals, ThreadCpuTime, count, of_count, without_solver_percent
 const WARM_ROUNDS: u32 = 3;
 /// The number of batches whose signatures are verified together. A prover that is catching up takes up to 64 small
 /// batches, or two large ones, at a time.
-const JOB_BATCHES: usize = 16;
+const BATCHES_PER_JOB: usize = 16;
 
 /// Measures the cost of proving `batches`, which start with the ledger's first batch and use the encoding that nodes
 /// send.
@@ -37,11 +37,11 @@ pub(super) fn measure(batches: &[Vec<u8>], totals: &mut SolverTotals) -> anyhow:
         without_solver_percent: without_solver_percent(cold.solved_transactions, transactions),
         cold_micros_per_transaction: micros(cold.seconds.iter().sum(), 1),
         warm_micros_per_transaction: micros(warm.seconds.iter().sum(), WARM_ROUNDS),
-        steps: STEPS.iter().zip(&warm.seconds).map(step).collect(),
+        steps: STEP_NAMES.iter().zip(&warm.seconds).map(step).collect(),
     })
 }
 
-const STEPS: [&str; 6] = [
+const STEP_NAMES: [&str; 6] = [
     "read the record of the batch",
     "decode it, verify signatures",
     "make the evidence of it",
@@ -53,7 +53,7 @@ const STEPS: [&str; 6] = [
 /// The CPU time of each proving step, and the number of transactions processed.
 #[derive(Default)]
 struct StepTimes {
-    seconds: [f64; STEPS.len()],
+    seconds: [f64; STEP_NAMES.len()],
     transactions: usize,
     solved_transactions: usize,
 }
@@ -62,7 +62,7 @@ impl StepTimes {
     fn over(batches: &[Vec<u8>], prover: &mut Prover, totals: &mut SolverTotals) -> anyhow::Result<Self> {
         let mut round = Self::default();
         let mut replay: Option<Replay> = None;
-        for job in batches.chunks(JOB_BATCHES) {
+        for job in batches.chunks(BATCHES_PER_JOB) {
             let mut clock = ThreadCpuTime::now();
             let mut lap = |step: usize| {
                 let now = ThreadCpuTime::now();

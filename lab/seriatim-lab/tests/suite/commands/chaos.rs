@@ -13,15 +13,15 @@ use super::binary::{path, seriatim};
 use super::skipped::skipped;
 
 /// The default duration of the fault test with real processes, in seconds. `SERIATIM_CHAOS_SECONDS` overrides it.
-const SECONDS: usize = 30;
-const SECONDS_VARIABLE: &str = "SERIATIM_CHAOS_SECONDS";
-const CLIENTS: &str = "24";
+const DEFAULT_RUN_SECONDS: usize = 30;
+const RUN_SECONDS_ENV_VAR: &str = "SERIATIM_CHAOS_SECONDS";
+const CLIENT_COUNT: &str = "24";
 
 /// A run of at least this many seconds must reach `FAULTS_MIN`, `FAULT_KINDS_MIN` and `OPERATIONS_MIN`. For shorter
 /// runs, the minimums are scaled down.
-const LONG_SECONDS: usize = 240;
+const LONG_RUN_SECONDS: usize = 240;
 const FAULTS_MIN: usize = 40;
-const KINDS_MIN: usize = 8;
+const FAULT_KINDS_MIN: usize = 8;
 const OPERATIONS_MIN: usize = 50_000;
 /// The minimum number of power cuts in a long run. Short runs are exempt, because they may not draw any.
 const POWER_CUTS_MIN: usize = 8;
@@ -112,7 +112,7 @@ fn skipped_faults(report: &Value) -> Vec<&str> {
 
 /// Scales a long run's `minimum` down to a run of the given duration.
 fn share(minimum: usize, seconds: usize) -> usize {
-    minimum * seconds.min(LONG_SECONDS) / LONG_SECONDS
+    minimum * seconds.min(LONG_RUN_SECONDS) / LONG_RUN_SECONDS
 }
 
 /// Asserts that the run had enough faults and operations for the absence of violations to be meaningful.
@@ -128,12 +128,15 @@ fn assert_enough_was_done(report: &Value, seconds: usize) {
         kinds.len()
     );
     println!("{done}");
-    assert!(faults.len() >= share(FAULTS_MIN, seconds) && kinds.len() >= share(KINDS_MIN, seconds), "{done}");
+    assert!(
+        faults.len() >= share(FAULTS_MIN, seconds) && kinds.len() >= share(FAULT_KINDS_MIN, seconds),
+        "{done}"
+    );
     assert!(operations >= share(OPERATIONS_MIN, seconds), "{done}");
     let windows = report["availability_windows"].as_array().unwrap().len();
     assert!(windows >= faults.len() / 5, "availability was checked in {windows} windows: {done}");
     let can_be_cut = !skipped_faults(report).iter().any(|fault| fault.starts_with("power-cut"));
-    assert!(power_cuts >= POWER_CUTS_MIN || seconds < LONG_SECONDS || !can_be_cut, "{done}");
+    assert!(power_cuts >= POWER_CUTS_MIN || seconds < LONG_RUN_SECONDS || !can_be_cut, "{done}");
 }
 
 #[test]
@@ -141,12 +144,12 @@ fn assert_enough_was_done(report: &Value, seconds: usize) {
 fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().join("run");
-    let seconds = env::var(SECONDS_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
+    let seconds = env::var(RUN_SECONDS_ENV_VAR).ok().and_then(|text| text.parse().ok()).unwrap_or(DEFAULT_RUN_SECONDS);
     let (out, duration) = (out.to_str().unwrap(), format!("{seconds}s"));
     // on a slow machine, the run continues until it reaches this number of operations
     let operations = share(OPERATIONS_MIN, seconds).to_string();
     let arguments = ["chaos", "run", "--seed", "5", "--duration", &duration, "--operations", &operations];
-    let output = seriatim(&[&arguments[..], &["--clients", CLIENTS, "--out", out, "--json"]].concat());
+    let output = seriatim(&[&arguments[..], &["--clients", CLIENT_COUNT, "--out", out, "--json"]].concat());
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{errors}", String::from_utf8_lossy(&output.stdout));
     println!("{errors}");
